@@ -20,7 +20,8 @@ PROTOCOL_13: Final = 13
 PROTOCOL_14: Final = 14
 PROTOCOL_15: Final = 15
 PROTOCOL_16: Final = 16
-PROTOCOL_MAX: Final = PROTOCOL_16
+PROTOCOL_17: Final = 17
+PROTOCOL_MAX: Final = PROTOCOL_17
 """The newest version that this code supports."""
 
 # The version that added each feature. Compare a version with these names, never with a number.
@@ -107,6 +108,10 @@ V_POLICY_TOMBSTONES: Final = 16  # cluster: removals from the policy leave tombs
 V_REQUEST_EXPIRY: Final = 16  # link: a request to one node carries its expiry
 V_TABLE_REWINDS: Final = 16  # cluster: a forced change rewinds only the tables at risk
 V_TOUCH_IDS: Final = 16  # both: a touch has an operation id
+
+V_DIFFERENCE_SCANS: Final = 17  # link: a new owner asks only for what it lacks of a partition
+V_FORCE_VIEWS: Final = 17  # cluster: `force` names the members that its dry run could not reach
+V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports name open streams
 
 
 @dataclass(slots=True)

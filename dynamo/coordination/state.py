@@ -26,10 +26,10 @@ from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.watermarks import HeldHints, Watermarks
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import V_BULK_HANDOVER, V_CLOCK_HOLD, ProtocolVersions
+from dynamo.protocol import V_CLOCK_HOLD, ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
-from dynamo.ring.joint import Rings, is_bulk_change
+from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.ring.ring import Region
 
@@ -165,7 +165,7 @@ class CoordinatorState:
         """An epoch, and its ring as clients get it."""
         self.resized: dict[int, OldMajorities] = {}
         """The earlier majorities of strong tables whose N has changed, by id."""
-        self.ring_since: int = rings.epoch if previous is None else previous.find_ring_since(rings)
+        self.ring_since: int = rings.epoch
         """A stream that was drained in this epoch or later needs only the owners in `ring`."""
         self.evicted: frozenset[NodeId] = frozenset()
         self.survivors_since: dict[int, int] = {}
@@ -261,17 +261,6 @@ class CoordinatorState:
         """
         own, other = self.region, self.rings.region_of(node)
         return own is not None and other is not None and own.name == other.name
-
-    def find_ring_since(self, following: Rings) -> int:
-        """Return `ring_since` for the next rings that this node adopts."""
-        if following.epoch > self.epoch + 1:  # A skipped epoch may have had any owners.
-            return following.epoch
-        old, new, owners = self.ring, self.rings.both[-1], following.ring.owners
-        if owners == old.owners:
-            return self.ring_since
-        # During a bulk change, a stream counts as drained only once it has been handed over.
-        has_handover = self.protocol >= V_BULK_HANDOVER and is_bulk_change(old, new)
-        return old.epoch if has_handover and owners == new.owners else following.epoch
 
     def can_vouch(self, peer: NodeId) -> bool:
         """Return whether a peer would know of a later boot. One that shares the disk may not."""

@@ -56,7 +56,7 @@ from dynamo.messages.events import (
     Send,
     Source,
 )
-from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, ReplicaRefused
+from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, PackedLeaves, ReplicaRefused
 from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST, RESERVE_ACCEPT
 from dynamo.messages.validation import list_tables
@@ -67,8 +67,9 @@ from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import node_of
 from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
+from dynamo.protocol import V_DIFFERENCE_SCANS
 from dynamo.repair.backup.archive import ArchiveService
-from dynamo.repair.handoff.transfers import COPIED, Transfers, decode_copied
+from dynamo.repair.handoff.transfers import COPIED, KEPT, Transfers, decode_copied
 from dynamo.repair.recovery.boot import Boot
 from dynamo.repair.recovery.progress_marks import ProgressMarks
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
@@ -106,6 +107,8 @@ class StoredMembership(NamedTuple):
     state: EpochState
     copied: frozenset[PartitionId]
     """Gained partitions that were already copied when the node restarted during a change."""
+    kept: frozenset[PartitionId] = frozenset()
+    """Those that an earlier epoch of that change had copied."""
 
     def for_new_incarnation(self) -> "StoredMembership":
         """Return the state to use after disk corruption or rollback.
@@ -138,7 +141,8 @@ def load_membership(
     state = load_epoch_state(meta(EPOCH_STATE), first, founder)
     if not state.topology.schema.version:  # stored before the schema was part of the epoch
         state = state._replace(topology=state.topology._replace(schema=first.schema))
-    return StoredMembership(state, decode_copied(meta(COPIED), state.topology.copy_start.epoch))
+    epoch = state.topology.copy_start.epoch
+    return StoredMembership(state, *(decode_copied(meta(name), epoch) for name in (COPIED, KEPT)))
 
 
 class NodeCore:
@@ -186,7 +190,6 @@ class NodeCore:
             lambda: upgrades.versions.active,
             lambda: self.policies.policy.encoded,
         )
-        self._transfers: Transfers | None = None
         self.diagnostics = DiagnosticsService()
         self.transactions = TransactionPort()
         timing = config.timing
@@ -210,7 +213,8 @@ class NodeCore:
         self.epoch = self.topology.epoch
         self._applied = self.topology
         """The topology that the kernel works with."""
-        self.kernel = self._build_kernel(missing, membership.copied, None)
+        self._transfers = self._build_transfers(membership.copied, membership.kept)
+        self.kernel = self._build_kernel(missing, None)
         self._draining = False
         self.on_epoch: Callable[[], None] = lambda: None
         """Called when an epoch has been logged, before anything is written under it."""
@@ -449,8 +453,11 @@ class NodeCore:
         record_departures(self._store, previous, self.topology)
         self._persist_epoch(keep)
         self._identity.renew()
-        transfers = self._transfers
-        self.kernel = self._build_kernel(missing, frozenset(), before)
+        transfers, self._transfers = self._transfers, self._build_transfers()
+        self.kernel = self._build_kernel(missing, before)
+        is_same_change = self.reconfiguration.history.change_epoch <= previous.epoch
+        if transfers and self._transfers and is_same_change and previous.is_changing_ring:
+            self._transfers.keep_copied(transfers)
         if keeps_copies(previous, self.topology):
             self._continue_copies(previous, before, transfers)
         self.kernel.state.fenced.renew(now.wall_ms)  # lookups asked only their tables' regions
@@ -531,14 +538,8 @@ class NodeCore:
             return frozenset()
         return frozenset(after.primaries_of(me, after.widest)).difference(after.primaries_of(me, n))
 
-    def _build_kernel(
-        self,
-        missing: frozenset[PartitionId],
-        copied: frozenset[PartitionId],
-        before: Kernel | None,
-    ) -> Kernel:
+    def _build_kernel(self, missing: frozenset[PartitionId], before: Kernel | None) -> Kernel:
         topology = self.topology
-        self._transfers = self._build_transfers(topology, copied)
         ring = topology.ring.at(topology.base_epoch) if topology.revision else topology.ring
         rings = Rings(ring, topology.target, topology.moved, topology.is_pending)
         members = (*ring.members, *(topology.target.members if topology.target else ()))
@@ -570,10 +571,12 @@ class NodeCore:
         return kernel
 
     def _build_transfers(
-        self, topology: Topology, copied: frozenset[PartitionId]
+        self,
+        copied: frozenset[PartitionId] = frozenset(),
+        kept: frozenset[PartitionId] = frozenset(),
     ) -> Transfers | None:
         """Build the component that copies gained partitions, if the epoch is joint."""
-        self.reconfiguration.lacking = dict
+        topology, self.reconfiguration.lacking = self.topology, dict
         if topology.target is None:
             return None
         identity = self._identity
@@ -589,7 +592,14 @@ class NodeCore:
             topology.schema.resizes,
             topology.lost,
             topology.copy_start,
+            kept,
+            self._pack_leaves,
         )
         self.reconfiguration.lacking = transfers.lacking
         transfers.knows_all_tables = self.reconfiguration.knows_all_tables
         return transfers
+
+    def _pack_leaves(self, source: NodeId, partition: PartitionId) -> PackedLeaves | None:
+        if self.kernel.state.versions.links.get(source, 0) < V_DIFFERENCE_SCANS:
+            return None
+        return self.kernel.components.differences.pack_leaves(partition)

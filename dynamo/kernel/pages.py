@@ -12,7 +12,7 @@ from dynamo.errors import CorruptData
 from dynamo.kernel.scheduler import Scheduler
 from dynamo.messages.events import Disconnect
 from dynamo.messages.kv import ReplicaPage
-from dynamo.model.keys import is_register_key, table_of_key
+from dynamo.model.keys import is_register_key, partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.repair.gc.dropped_tables import DroppedTableCleanup
 from dynamo.repair.gc.stable_vectors import StableVectors
@@ -99,7 +99,7 @@ class PageRouter:
                     self._vectors.want(partition, table, seen)
                 stale.drop_collected(partition, after, message, vectors)
                 rows = stale.filter_rows(partition, message)
-                self._state.metrics.rebuilt_records += self._merge_records(rows)
+                self._state.metrics.rebuilt_records += self._merge_records(rows, copying)
                 self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
                     source, partition, after, message, self._dropped.covers
                 )
@@ -109,16 +109,27 @@ class PageRouter:
         now_ms, up = now.monotonic_ms, self._state.peers.up
         return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
 
-    def _merge_records(self, rows: Iterable[tuple[ItemKey, bytes]]) -> int:
-        """Merge a page's records; return how many changed anything."""
+    def _merge_records(self, rows: Iterable[tuple[ItemKey, bytes]], copying: Rebuild) -> int:
+        """Merge a page's records; return how many changed anything.
+
+        A transfer repairs the tables that this node already owns, so change streams must see those.
+        """
         absorb, changed = self._replica.absorb, 0
-        prefix, is_wanted = b"", False
+        prefix, is_wanted, is_copy = b"", False, True
         for key, record in rows:
             if key[:6] != prefix:  # decided once per partition and table
                 prefix, is_wanted = key[:6], self._is_wanted(key)
+                is_copy = copying is self._rebuild or not self._was_owner(key)
             if is_wanted:
-                changed += absorb(key, record, copied=True)
+                changed += absorb(key, record, copied=is_copy)
         return changed
+
+    def _was_owner(self, key: ItemKey) -> bool:
+        state = self._state
+        table = state.tables.get(table_of_key(key))
+        return table is not None and (
+            state.me in state.ring.preference_list(partition_of_key(key), table.placement)
+        )
 
     def _is_wanted(self, key: ItemKey) -> bool:
         """A page includes tables whose N excludes this node. No delete would reach such a copy."""

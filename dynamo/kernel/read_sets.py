@@ -19,6 +19,7 @@ from dynamo.model.keys import (
 from dynamo.model.types import ItemKey, TableId
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, SPARSE_LEAVES
 from dynamo.repair.backup import pages as snapshot_pages
+from dynamo.repair.handoff.differences import KEYS_MAX
 from dynamo.repair.passes.pages import count_leaves
 from dynamo.replica.range_reader import RANGE_ITEMS_MAX
 from dynamo.replica.replica import PAGE_ITEMS_MAX
@@ -131,6 +132,12 @@ def _read_partition(state: CoordinatorState, message: kv.ReplicaScan | kv.Refill
     return ReadSet(scan=(message.after or first, until, PAGE_ITEMS_MAX, False))
 
 
+def _read_differences(state: CoordinatorState, message: kv.DifferenceScan) -> ReadSet:
+    bounds = register_bounds if is_register_key(message.after) else partition_bounds
+    first, until = bounds(message.partition)
+    return ReadSet(scan=(message.after or first, until, KEYS_MAX, False), skips_values=True)
+
+
 def _read_registers(state: CoordinatorState, message: kv.RegisterScan) -> ReadSet:
     ranges = list_register_ranges(message.partition, message.tables, message.after)
     return ReadSet(scan=(*ranges[0], PAGE_ITEMS_MAX, False)) if ranges else ReadSet()
@@ -209,6 +216,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     query.RegisterQuery: _read_range,
     kv.ReplicaScan: _read_partition,
     kv.RefillScan: _read_partition,
+    kv.DifferenceScan: _read_differences,
     kv.RegisterScan: _read_registers,
     anti_entropy.ListItems: _read_listing,
     passes.PullItems: _read_listing,

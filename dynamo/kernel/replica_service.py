@@ -30,6 +30,7 @@ from dynamo.messages.kv import (
     REPLICA_GET,
     REPLICA_PAGE,
     REPLICA_REFUSED,
+    DifferenceScan,
     RefillScan,
     RegisterScan,
     ReplicaDigest,
@@ -45,9 +46,10 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
 from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
-from dynamo.protocol import PROTOCOL_MIN, V_PAGE_PROOFS
+from dynamo.protocol import PROTOCOL_MIN, V_DIFFERENCE_SCANS, V_PAGE_PROOFS
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.gc.stable_vectors import StableVectors
+from dynamo.repair.handoff.differences import Differences
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.repair.recovery.stale_records import attach_vectors
@@ -67,12 +69,13 @@ class ReplicaService(Component):
         floors: Floors,
         vectors: StableVectors,
         reverted: RevertedDisks,
+        differences: Differences,
         strip_page: Callable[[Sequence[tuple[ItemKey, bytes]]], Rows],
     ) -> None:
         self._strip_page = strip_page
         self._state, self._replica, self._floors = state, replica, floors
         self._hints, self._snapshots, self._vectors = hints, snapshots, vectors
-        self._reverted = reverted
+        self._reverted, self._differences = reverted, differences
         self._narrow: set[int] = set()
         """Tables with a smaller N, which this node may not own in a partition that it holds."""
         self.tables_changed()
@@ -91,6 +94,7 @@ class ReplicaService(Component):
             ReplicaScan: self._scan,
             RefillScan: self._scan,
             RegisterScan: self._scan,
+            DifferenceScan: self._scan_differences,
         }
 
     def put(self, source: Source, message: ReplicaPut, now: Instant) -> list[Effect]:
@@ -157,6 +161,15 @@ class ReplicaService(Component):
             listed = self._state.tables if tables is None else tables
             page = attach_vectors(page, self._vectors, message.partition, listed)
         return [Send(source, page)]
+
+    def _scan_differences(
+        self, source: NodeId, message: DifferenceScan, now: Instant
+    ) -> list[Effect]:
+        rows, is_last = self._differences.read_page(message, self._list_copyable(source, False))
+        page = self._replica.build_page(
+            source, message.id, message.partition, rows, is_last, V_DIFFERENCE_SCANS
+        )
+        return [Send(source, page._replace(items=tuple(self._strip_page(page.items))))]
 
     def _list_copyable(self, peer: NodeId, is_refill: bool) -> set[TableId] | None:
         """Return the tables that a peer may copy from this node; None for all.

@@ -30,10 +30,11 @@ from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.model.placements import Placement, includes, list_counts, unite
-from dynamo.model.schema import NO_SCHEMA, CopyStart, Schema
+from dynamo.model.schema import NO_SCHEMA, SCHEMA_FIELDS, CopyStart, Schema
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import has_workers, one_per_node
-from dynamo.ring.joint import PENDING
+from dynamo.ring.history import RingHistory
+from dynamo.ring.joint import PENDING, Rings
 from dynamo.ring.regions import name_ring, without_region
 from dynamo.ring.ring import MEMBERS_MAX, Ring
 from dynamo.util.packed_arrays import join_array, split_array
@@ -93,6 +94,12 @@ class Topology(NamedTuple):
     """The members of evicted regions, until they have joined again."""
     former_regions: tuple[str, ...] = ()
     """The regions that were removed or evicted. Clients may still name them."""
+    history: RingHistory | None = None
+    """Needs protocol 17. It is encoded after the schema's fields, where older clients ignore it."""
+
+    @property
+    def rings(self) -> Rings:
+        return Rings(self.ring, self.target, self.moved, self.is_pending)
 
     @property
     def base_epoch(self) -> int:
@@ -226,6 +233,7 @@ class Topology(NamedTuple):
                 extensions[4] if len(extensions) > 4 else 0,
                 tuple(NodeId(str(node)) for nodes in extensions[5:6] for node in nodes),
                 tuple(str(name) for names in extensions[6:7] for name in names),
+                _unpack_history(data),
             )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed topology: {error}") from error
@@ -270,8 +278,18 @@ def _encode(topology: Topology) -> bytes:
     elif topology.revision:
         value = (REVISION_FORMAT, *fields, *extensions, topology.revision)
     return join_array(
-        [each.pack() if isinstance(each, Schema) else msgpack.packb(each) for each in value]
+        [
+            each.pack(topology.history) if isinstance(each, Schema) else msgpack.packb(each)
+            for each in value
+        ]
     )
+
+
+def _unpack_history(data: bytes) -> RingHistory | None:
+    for schema in split_array(data)[_SCHEMA_INDEX : _SCHEMA_INDEX + 1]:
+        for field in split_array(schema)[SCHEMA_FIELDS : SCHEMA_FIELDS + 1]:
+            return RingHistory.from_value(msgpack.unpackb(field))
+    return None
 
 
 def _unpack_fields(data: bytes) -> list[Any]:

@@ -3,7 +3,7 @@
 Put, Get, OutcomeRequest ─▶ their responses, or Failed     from a client or a forwarding node
 ReplicaPut, HintPut ──────▶ ReplicaStored, ReplicaMerged or ReplicaRefused
 ReplicaGet ───────────────▶ ReplicaRecord, ReplicaSame, ReplicaDigest or ReplicaRefused
-ReplicaScan, RegisterScan ▶ ReplicaPage
+ReplicaScan, RegisterScan, DifferenceScan ▶ ReplicaPage
 """
 
 from typing import Any, Final, NamedTuple
@@ -243,6 +243,28 @@ def _check_register_scan(raw: tuple[Any, ...]) -> bool:
 
 
 REGISTER_SCAN = declare(RegisterScan, 147, check=_check_register_scan)
+
+
+PackedLeaves = tuple[tuple[int, bytes, bytes], ...]
+"""By placement, the leaves of a partition's records and of its registers; empty if unknown."""
+
+
+class DifferenceScan(NamedTuple):
+    """Like ReplicaScan, for the rows under other Merkle leaves than these. Needs protocol 17."""
+
+    kind: int
+    id: int
+    partition: PartitionId
+    after: ItemKey
+    leaves: PackedLeaves
+
+
+def _check_difference_scan(raw: tuple[Any, ...]) -> bool:
+    are_trees = all(type(at) is tuple and [*map(type, at)] == [int, bytes, bytes] for at in raw[4])
+    return 0 <= raw[2] < 1 << 16 and len(raw[4]) <= TABLES_MAX and are_trees
+
+
+DIFFERENCE_SCAN = declare(DifferenceScan, 630, check=_check_difference_scan)
 
 
 class HintPut(NamedTuple):

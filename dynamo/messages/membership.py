@@ -42,7 +42,8 @@ class EpochReport(NamedTuple):
 
     `epoch` is the one it holds durably. `lacking` pairs a reason with the partitions still to be
     copied (two bytes each). `hints` counts its stored hints. `in_sync` tells whether it has
-    synchronized with its co-owners since a table's quorums were altered.
+    synchronized with its co-owners since a table's quorums were altered. `is_watched` tells whether
+    it serves a change stream that the ring change could end (protocol 17).
     """
 
     kind: int
@@ -51,9 +52,10 @@ class EpochReport(NamedTuple):
     lacking: tuple[tuple[str, bytes], ...]
     hints: int
     in_sync: bool
+    is_watched: bool = False
 
 
-EPOCH_REPORT = declare(EpochReport, 54, check=_check_reasons)
+EPOCH_REPORT = declare(EpochReport, 54, check=_check_reasons, absent=(False,))
 
 
 class ClientEpoch(NamedTuple):

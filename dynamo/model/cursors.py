@@ -13,8 +13,11 @@ rejoins at the end of its log once the others are drained. That is safe while ev
 owner that can resume, because repair brings missed writes to that owner. Otherwise the cursor is
 too old.
 
-A new owner does not report the data transferred to it. After an ownership change the cursor is
-therefore also too old once N members cannot resume: they may be all the replicas of a write. After
+The logs of former members are not needed if the owners have stayed the same, as after a cancel, or
+if the only change since has not *endangered* the table (`dynamo.ring.history`).
+
+A new owner does not report the data transferred to it. After any other ownership change the cursor
+is therefore too old once N members cannot resume: they may be all the replicas of a write. After
 a strong table's N has changed, as many as an old majority suffice. The workers of one node count as
 one, because they never hold two replicas of a write.
 
@@ -100,6 +103,10 @@ class TableOwnership(NamedTuple):
     """The members of evicted regions; empty unless the table is strong."""
     bulk_epoch: int = -1
     """The last epoch that may have been a change of several nodes."""
+    since: int = NUMBER_MAX
+    """The ring has had these owners for a stream that was drained in this epoch or later."""
+    safe_since: int = NUMBER_MAX
+    """A stream that was drained in this epoch or later needs no log of a former member."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
@@ -112,8 +119,6 @@ class Handover(NamedTuple):
     target: TableOwnership
     is_copied: bool
     """Whether the copying had ended when the page began."""
-    ring_epoch: int
-    """An epoch since which the old owners have stayed the same."""
 
 
 class MemberChanges(NamedTuple):
@@ -157,6 +162,13 @@ def advance_cursor(
     if all(until <= cursor.whole for until, _ in ownership.resized):
         # An eviction resizes a table unless each version is on a majority of the other owners.
         lost = {actor for actor in lost if node_of(actor) not in ownership.evicted}
+    remaining = {actor for actor in lost if node_of(actor) in responses}
+    is_same_ring = has_same_owners(cursor.whole, ownership.since, ownership.resized)
+    lost = remaining if is_same_ring else lost
+    is_safe = is_same_ring or (
+        has_same_owners(cursor.whole, ownership.safe_since, ownership.resized)
+        and not (remaining or cursor.gone)
+    )
     whole, gone, gone_nodes = cursor.whole, cursor.gone + len(lost), cursor.gone_nodes
     if lost and workers.has_workers([*numbers, *responses]):
         new = {workers.node_of(node_of(actor)) for actor in lost}.difference(gone_nodes)
@@ -167,7 +179,7 @@ def advance_cursor(
     are_too_many = gone >= ownership.n or (has_lost_w and whole <= ownership.bulk_epoch)
     may_be_lost = are_too_many and whole < epoch - 1  # a ring change takes two epochs
     old_majority = find_least_majority(ownership.resized, whole + 1, NUMBER_MAX)
-    may_be_lost = bool(lost) and (may_be_lost or gone >= old_majority)
+    may_be_lost = bool(lost) and not is_safe and (may_be_lost or gone >= old_majority)
     if may_be_lost or not ownership.covered(resumed | {node_of(actor) for actor in kept}):
         return CursorProblem.TOO_OLD
     if lost and not ownership.covered(resumed):
@@ -177,13 +189,22 @@ def advance_cursor(
     if handover is not None:
         has_quorums = all(at.fewest(drained) >= at.quorum for at in (ownership, handover.target))
         # Under an earlier ring, the silent members may have been all the owners of a write.
-        is_same_ring = whole >= min(handover.ring_epoch, epoch - 1)
-        is_whole = handover.is_copied and has_quorums and (not kept or is_same_ring)
+        is_current = whole >= min(ownership.since, epoch - 1)
+        is_whole = handover.is_copied and has_quorums and (not kept or is_current)
     if drained == resumed and is_whole:
         whole, gone, gone_nodes = epoch, 0, ()
     if drained == resumed and ownership.covered(drained):
         positions |= {each.actor: each.upto for each in responses.values()}
     return Cursor(positions, epoch, whole, gone, gone_nodes=gone_nodes)
+
+
+def retire_positions(cursor: Cursor, joined: Callable[[NodeId], int]) -> Cursor:
+    """Rename the actors of nodes that have joined again, so that they count as former members."""
+    numbers = {
+        Actor(f"{actor}/former") if joined(node_of(actor)) > cursor.epoch else actor: position
+        for actor, position in cursor.numbers.items()
+    }
+    return cursor._replace(numbers=numbers)
 
 
 def node_of(actor: Actor) -> NodeId:

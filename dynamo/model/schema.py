@@ -308,18 +308,22 @@ class Schema(NamedTuple):
             before=tuple(t for t in self.before if t.id not in old or lacks_copies(t)),
         )
 
-    def pack(self) -> bytes:
-        """Encode as a msgpack array. Only new and altered tables are encoded again."""
+    def pack(self, appended: object = None) -> bytes:
+        """Encode as a msgpack array. Only new and altered tables are encoded again.
+
+        `appended` follows all SCHEMA_FIELDS fields, where `unpack` ignores it.
+        """
         lists = [join_array([t.packed for t in each]) for each in (self.tables, self.before)]
-        rest = map(msgpack.packb, self._list_trailing_fields())
+        rest = map(msgpack.packb, self._list_trailing_fields(appended))
         return join_array([msgpack.packb(self.version), *lists, *rest])
 
-    def _list_trailing_fields(self) -> tuple[object, ...]:
+    def _list_trailing_fields(self, appended: object) -> tuple[object, ...]:
         """Return the fields after the tables, up to the last one that is in use."""
         value = self.next_id, self.dropped
         more = self.resized, self.restores, self.slots, self.vacated, self.shadowed
-        if self.rewinds != NO_REWINDS:  # released clients cannot parse None as the start
-            return *value, *more, self.copy_start or _NO_COPY_START, self.rewinds.as_value()
+        if appended or self.rewinds != NO_REWINDS:
+            start = self.copy_start or _NO_COPY_START  # released clients cannot parse None
+            return *value, *more, start, self.rewinds.as_value(), *filter(None, [appended])
         if self.shadowed or self.copy_start:
             return (*value, *more, self.copy_start) if self.copy_start else (*value, *more)
         if self.slots:
@@ -357,6 +361,7 @@ class Schema(NamedTuple):
             raise InvalidRequest(f"malformed schema: {error}") from error
 
 
+SCHEMA_FIELDS = len(Schema._fields)
 NO_SCHEMA = Schema(0)
 """The schema of a stored epoch that has none."""
 

@@ -49,8 +49,11 @@ class ChangeReader(Component):
         metrics: Metrics,
         strong: Collection[TableId],
         accepted: Callable[[ItemKey], BallotFields],
+        watched_ms: dict[int, float],
     ) -> None:
-        """`accepted` returns the last accepted ballot of an item in one of the `strong` tables."""
+        """`accepted` returns the last accepted ballot of an item in one of the `strong` tables.
+        `watched_ms` gets the time of each table's latest request."""
+        self._watched_ms = watched_ms
         self._store, self._name_actor, self._metrics = store, name_actor, metrics
         self._strong, self._accepted = strong, accepted
         self._waiting: dict[tuple[Source, int], _LongPoll] = {}
@@ -67,6 +70,7 @@ class ChangeReader(Component):
         response = self._read_changes(request, previous.upto if previous else position)
         if request.table != LOG_END:
             self._metrics.change_stream_lag_writes.observe(response.left)
+            self._watched_ms[request.table] = now.monotonic_ms
         if _should_respond(response) or request.wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
             return [Send(source, response)]
         if not self._waiting:

@@ -473,6 +473,21 @@ class Replica:
             found = self._read_ranges(ranges + list_register_ranges(partition, tables, after))
         else:
             found = self._rows(partition, after)
+        is_last = len(found) < PAGE_ITEMS_MAX
+        return Send(
+            source, self.build_page(source, message.id, partition, found, is_last, protocol)
+        )
+
+    def build_page(
+        self,
+        source: Source,
+        id: int,
+        partition: PartitionId,
+        found: list[tuple[ItemKey, bytes]],
+        is_last: bool,
+        protocol: int,
+    ) -> ReplicaPage:
+        """Return as many of a partition's rows as fit a page. `is_last`: no others follow."""
         size = 0
         items: list[tuple[ItemKey, bytes]] = []
         for key, record in found:
@@ -480,7 +495,7 @@ class Replica:
             if items and size > PAGE_BYTES_MAX:
                 break
             items.append((key, record))
-        last = len(items) == len(found) < PAGE_ITEMS_MAX
+        last = is_last and len(items) == len(found)
         kind, whole = REPLICA_PAGE, partition in self._ready
         if whole and self._has_corrupt_records(partition):
             if protocol >= V_PARTIAL_PAGES:
@@ -490,8 +505,7 @@ class Replica:
                 whole = self._declined_scans[partition] > LEGACY_SCAN_REFUSALS
         whole = whole and self._is_valid_source(source, partition)
         floors = self._stale.floors([(partition, n) for n in self._replication_factors])
-        page = ReplicaPage(kind, message.id, tuple(items), last, whole, floors)
-        return Send(source, page)
+        return ReplicaPage(kind, id, tuple(items), last, whole, floors)
 
     def _has_corrupt_records(self, partition: PartitionId) -> bool:
         """Return whether scans of a partition omit corrupt records, and queue their repair."""

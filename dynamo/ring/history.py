@@ -1,27 +1,93 @@
-"""What one process knows of the earlier rings, for judging stream cursors (dynamo.model.cursors).
+"""What the earlier rings mean for stream cursors (dynamo.model.cursors) and for copied data.
 
-It is not stored. Anything may have happened before a start, or in an epoch that was skipped.
+From protocol 17 on, each epoch carries its history. Before that, a process derives it from the
+epochs that it adopts, and assumes the worst about the time before its start and any skipped epoch.
 """
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from functools import cache
+from typing import Any, NamedTuple
 
-from dynamo.ring.joint import is_bulk_change
+from dynamo.model.placements import Placement
+from dynamo.model.table_config import TableConfig
+from dynamo.model.types import PartitionId
+from dynamo.model.workers import count_nodes
+from dynamo.ring.joint import Rings, is_bulk_change, leaving
 from dynamo.ring.ring import Ring
 
 
 class RingHistory(NamedTuple):
-    ring: Ring
-    owners_epoch: int
-    """An epoch since which `ring` has had the same owners."""
-    bulk_epoch: int
-    """No later epoch has added or removed several nodes."""
+    since: int = 0
+    """A stream that was drained in this epoch or later needs only the owners in the ring."""
+    previous_since: int = 0
+    """The same before the last change of the owners."""
+    endangered: tuple[int, ...] = ()
+    """The tables whose streams may need the logs of the members that this change removed."""
+    bulk_epoch: int = -1
+    """No change that ended after this epoch has added or removed several nodes."""
+    change_epoch: int = 0
+    """Every epoch from this one on belongs to the change under way, whatever its target was."""
 
-    def advance(self, ring: Ring, target: Ring | None, base_epoch: int) -> "RingHistory":
-        """Return the history once a later epoch has been adopted."""
-        if base_epoch > self.ring.epoch + 1:
-            return RingHistory(ring, base_epoch, base_epoch)
+    @staticmethod
+    def assume(base_epoch: int, *, has_moved: bool) -> "RingHistory":
+        """Return the history of an epoch whose predecessors are unknown."""
+        if not has_moved:
+            return RingHistory()
+        return RingHistory(base_epoch, base_epoch, (), base_epoch - 1, base_epoch)
+
+    @staticmethod
+    def from_value(value: Any) -> "RingHistory":
+        """Parse the msgpack form. Raises TypeError or ValueError."""
+        since, previous, endangered, bulk, change, *_ = value
+        tables = tuple(map(int, endangered))
+        return RingHistory(int(since), int(previous), tables, int(bulk), int(change))
+
+    def advance(
+        self, before: Rings, after: Rings, tables: Iterable[TableConfig], *, has_handover: bool
+    ) -> "RingHistory":
+        """Return the history of the epoch that directly follows. Its number may be forced."""
+        ring, target, epoch = before.ring, before.target, after.epoch
+        if after.ring.owners == ring.owners:
+            is_changing = target is not None and target != ring
+            return self if is_changing or not after.target else self._replace(change_epoch=epoch)
+        if target is None or after.ring.owners != target.owners:  # an eviction
+            return RingHistory.assume(epoch, has_moved=True)
+        is_bulk = is_bulk_change(ring, target)
         return RingHistory(
-            ring,
-            self.owners_epoch if ring.owners == self.ring.owners else base_epoch,
-            base_epoch if is_bulk_change(ring, target) else self.bulk_epoch,
+            # During a bulk change, a stream counts as drained only once it has been handed over.
+            before.epoch if is_bulk and has_handover and epoch == before.epoch + 1 else epoch,
+            self.since,
+            tuple(table.id for table in list_endangered(ring, target, tables)),
+            before.epoch if is_bulk else self.bulk_epoch,
         )
+
+
+def list_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[TableConfig]:
+    """Return the tables for which a change can end a stream that was not drained meanwhile.
+
+    A write is in the logs of W old owners. If they all leave, an owner that stays still logs the
+    write when it is repaired. That does not restore the earlier versions of a strong item. A stream
+    of a local table cannot read the logs of members that it does not know yet.
+    """
+    leavers, members = {*leaving(ring, target)}, {*ring.names}
+
+    @cache
+    def is_endangered(n: Placement, w: int, is_strong: bool, is_local: bool) -> bool:
+        for partition in map(PartitionId, range(ring.partitions)):
+            old, new = ({*at.preference_list(partition, n)} for at in (ring, target))
+            if is_strong and old & leavers and count_nodes(leavers) >= w:
+                return True
+            if old.isdisjoint(new) and len(old & leavers) >= w:
+                return True
+            if is_local and len(new & members) < (w if is_strong else 1):
+                return True
+        return False
+
+    return [
+        table
+        for table in tables
+        for is_local in [bool(table.regions) and not table.is_global]
+        if any(
+            is_endangered(n, table.w_least, table.is_strong, is_local) for n in table.quorum_groups
+        )
+    ]

@@ -67,6 +67,7 @@ SAMPLES: list[Any] = [
     m.ReplicaPut(m.REPLICA_PUT, 6, KEY, b"record", b""),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, None),  # type: ignore[arg-type]
     m.ReplicaGet(m.REPLICA_GET, 7, KEY, b"digest"),  # type: ignore[arg-type]
+    m.DifferenceScan(m.DIFFERENCE_SCAN, 8, 65535, b"", ((3, b"\0" * 8, b""),)),
     m.RefillScan(m.REFILL_SCAN, 8, 65535, b""),
     m.RegisterScan(m.REGISTER_SCAN, 8, 65535, b"", (1, 9)),
     m.ReplicaScan(m.REPLICA_SCAN, 8, 65535, b""),  # type: ignore[arg-type]

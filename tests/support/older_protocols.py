@@ -32,6 +32,7 @@ ADDED_KINDS = {
     13: "430 440 450 466-467 487",
     14: "500 510-515 520 550-551 560 590 595-597",
     15: "122 591 592",
+    16: "600 610 620",
 }
 """The kinds of message that each released protocol added."""
 _FIRST_PROTOCOL = {

@@ -15,6 +15,7 @@ CHOICES = {
     "regions.shipper.BATCH_WRITES_MAX": ROWS,
     "repair.gc.dropped_tables.ROWS_AT_ONCE": ROWS,
     "repair.handoff.former_owner.PAGE_ROWS_MAX": ROWS,
+    "repair.handoff.differences.KEYS_MAX": ROWS,
     "repair.handoff.former_owner.PAGE_BYTES_MAX": BYTES,
     "repair.handoff.hints.PAGE_ITEMS": ROWS,
     "repair.passes.registers.SLICE_ROWS": ROWS,

@@ -6,16 +6,20 @@ from typing import Any, NamedTuple
 from dynamo.membership.reconfiguration.change import RingChange, list_quorums
 from dynamo.membership.reconfiguration.forcing import plan_force
 from dynamo.membership.reconfiguration.losses import describe_losses
+from dynamo.membership.reconfiguration.plan import describe_difference
 from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effects, list_effects
+from dynamo.membership.topology import Topology
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_TABLE_REWINDS
+from dynamo.protocol import V_FORCE_VIEWS, V_TABLE_REWINDS
 from dynamo_client.backups.restoring.restore_control import fetch_topology
+from dynamo_client.cli.plan_streams import describe_endangered
 from dynamo_client.database import Database
 
 
 class ForcePreview(NamedTuple):
     command: ForceChange
+    epoch: int
     losses: list[str]
     effects: dict[str, list[str]]
     notes: list[str]
@@ -31,7 +35,8 @@ async def preview_force(
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
     listed = tuple(map(NodeId, sorted(incomplete))) if protocol >= V_TABLE_REWINDS else None
-    command = ForceChange(tuple(map(NodeId, lost)), listed)
+    down = tuple(sorted({*topology.members} - up)) if protocol >= V_FORCE_VIEWS else None
+    command = ForceChange(tuple(map(NodeId, lost)), listed, down)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
     rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
     plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
@@ -43,4 +48,21 @@ async def preview_force(
         notes.append(
             "if the other members' disks were restored from copies, also run `dynamo mark-restored`"
         )
-    return ForcePreview(command, describe_losses(topology, plan.losses), effects, notes)
+    losses = [
+        f"{node} loses its vote; data that only it stored is lost" for node in sorted(plan.lost)
+    ]
+    losses += describe_losses(topology, plan.losses)
+    if topology.is_changing_ring:
+        notes.insert(0, _describe_outcome(topology, plan.topology))
+    spared = [table for table in topology.schema.effective_tables() if not effects.get(table.name)]
+    notes += describe_endangered(topology.ring, plan.topology.rings.both[-1], spared)
+    return ForcePreview(command, topology.epoch, losses, effects, notes)
+
+
+def _describe_outcome(before: Topology, after: Topology) -> str:
+    old, new = (each.rings.both[-1].members for each in (before, after))
+    if not after.is_joint:
+        return "the change ends at once" if new == old else "the change is cancelled"
+    if new == old:
+        return "the change continues"
+    return f"the change continues with a new target: {describe_difference(*after.rings.both)}"

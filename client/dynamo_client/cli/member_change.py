@@ -211,20 +211,21 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
 
     preview = await preview_force(db, lost, nodes)
     stores = await _fetch_quarantined(db, nodes, lost)
-    report = {"quarantined": stores, "effects": preview.effects}
-    notes = [*preview.notes, *_format_quarantined(stores)]
-    if yes:
-        print_text((), notes)
-        result = await commit(db, *encode_command(preview.command), None, False)
-        return result._replace(json={**result.json, **report})
     waiting = {} if change is None else change["waiting"]
     losses = [f"{count} partitions: {reason}" for reason, count in waiting.items()]
     losses += [] if change is None else change.get("blockers", [])
-    losses += [f"{node} loses its vote; data that only it stored is lost" for node in lost]
     losses += preview.losses
-    lines = ["members may use different rings until all have the forced epoch", *losses, *notes]
-    details = {"change": change, "losses": losses, **report}
-    return CommandResult(NOT_APPLIED, details, lines, ("add --yes to confirm",))
+    report = {"losses": losses, "quarantined": stores, "effects": preview.effects}
+    lines = ["members may use different rings until all have the forced epoch", *losses]
+    lines += [*preview.notes, *_format_quarantined(stores)]
+    if not yes:
+        return CommandResult(
+            NOT_APPLIED, {"change": change, **report}, lines, ("add --yes to confirm",)
+        )
+    print_text((), lines)
+    # Under another epoch, the command could do what these lines do not say.
+    result = await commit(db, *encode_command(preview.command), preview.epoch, False)
+    return result._replace(json={**result.json, **report})
 
 
 async def _fetch_quarantined(

@@ -21,6 +21,7 @@ from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.cli.member_change import list_candidates, warn_of_lost_copies
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
+from dynamo_client.cli.plan_streams import describe_endangered, name_endangered
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.database import Database
 
@@ -51,11 +52,13 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
         )
     blockers = await _find_missing_sources(db, plan, view) + describe_unstarted(joining, view)
     notes += [f"warning: {line}" for line in blockers]
+    rings, tables = (ring, plan.target), [*db.view().tables.values()]
+    notes += describe_endangered(*rings, tables)
     space, lines = await describe_space(db, plan)
     losses = _predict_losses(db, plan, {**view.addresses, **joining})
     lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
     report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
-    report["blockers"] = blockers
+    report |= {"blockers": blockers, "endangered_streams": name_endangered(*rings, tables)}
     return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
 
 

@@ -55,7 +55,9 @@ from dynamo.model.cursors import (
     encode_cursor,
     find_least_majority,
     find_position,
+    has_same_owners,
     node_of,
+    retire_positions,
 )
 from dynamo.model.restores import Restores
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
@@ -141,7 +143,7 @@ class WatchCoordinator(Component):
         """Start collecting the changes after the request's cursor."""
         failure = self._check_request(request)
         try:
-            cursor = decode_cursor(request.cursor)
+            cursor = retire_positions(decode_cursor(request.cursor), self._joined)
         except InvalidRequest as error:
             failure = Failure(Code.INVALID_REQUEST, str(error))
         else:
@@ -168,12 +170,14 @@ class WatchCoordinator(Component):
                 name: {state.rewinds.name_actor(actor, table.id): at for actor, at in ends.items()}
                 for name, ends in self._sampler.find_arrived(table, settled_ms).items()
             }
-        waits = cursor.numbers and cursor.epoch <= state.ring.epoch
+        # A consumer that abandons its polls early must still get a cursor for each ring.
+        waits = cursor.numbers and cursor.epoch == state.ring.epoch
         answer_ms = self._compute_answer_ms(watch)
         wait_ms = max(0, state.timeout_ms(request.deadline_ms) - 2 * answer_ms) if waits else 0
         if self._bulk_target is not None:
-            wait_ms = min(wait_ms, HANDOVER_POLL_MS)
             watch.began_in_handover = self._is_handing_over()
+            is_due = watch.began_in_handover and cursor.whole < state.ring.epoch
+            wait_ms = min(wait_ms, int(LINGER_MS) if is_due else HANDOVER_POLL_MS)
         watch.until_ms = now_ms + wait_ms
         self._set_timer(id, watch, watch.until_ms + answer_ms)
         return self._ask(id, watch, wait_ms) if watch.pending else self._finish(id, watch)
@@ -304,13 +308,14 @@ class WatchCoordinator(Component):
         newcomers = self._list_newcomers(watch)
         if starts := {each.actor: LOG_START for n, each in watch.answers.items() if n in newcomers}:
             del self._open[id]
-            grown = encode_cursor(watch.cursor._replace(numbers={**watch.cursor.numbers, **starts}))
+            numbers = {**watch.cursor.numbers, **starts}
+            grown = encode_cursor(watch.cursor._replace(numbers=numbers, epoch=state.ring.epoch))
             return [Send(watch.source, WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1))]
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in watch.answers.items()}
         owning, handover = self._discount_eviction(self._find_ownership(request.table), watch), None
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
-            handover = Handover(target, watch.began_in_handover, self._history.owners_epoch)
+            handover = Handover(target, watch.began_in_handover)
         cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning, handover)
         if watch.cursor.epoch > state.ring.epoch:
             is_known = any(each.actor in watch.cursor.numbers for each in changes.values())
@@ -349,7 +354,12 @@ class WatchCoordinator(Component):
             # The members of a region leave together, but own nothing by then.
             if not (self._has_former_regions and table.is_global):
                 owning = owning._replace(bulk_epoch=self._history.bulk_epoch)
-            self._ownership[key] = owning._replace(resized=state.resized.get(id, ()))
+            since, previous_since, endangered, *_ = self._history
+            self._ownership[key] = owning._replace(
+                resized=state.resized.get(id, ()),
+                since=since,
+                safe_since=since if id in endangered else previous_since,
+            )
         return self._ownership[key]
 
     def _list_newcomers(self, watch: _PendingWatch) -> set[NodeId]:
@@ -359,12 +369,15 @@ class WatchCoordinator(Component):
         """
         cursor, members = watch.cursor, set(self._list_members(watch))
         known = set(map(node_of, cursor.numbers))
+        owning = self._find_ownership(watch.request.table)
+        if has_same_owners(cursor.whole, owning.safe_since, owning.resized):
+            known &= members
         if not known or not known < members or cursor.gone or cursor.epoch > self._state.ring.epoch:
             return set()
         joined = {node for node in members if self._joined(node) >= max(1, cursor.whole)}
         resumes = all(each.reaches for node, each in watch.answers.items() if node in known)
         is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
-        is_needed = is_small or not self._find_ownership(watch.request.table).covered(known)
+        is_needed = is_small or not owning.covered(known)
         return joined - known if resumes and is_needed and watch.region is None else set()
 
     def _discount_eviction(self, owning: TableOwnership, watch: _PendingWatch) -> TableOwnership:

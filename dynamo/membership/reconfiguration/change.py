@@ -19,7 +19,11 @@ A table that was created during the change never had a quorum of old owners alon
 from the start.
 
 A *bulk* change adds or removes several nodes, and so may replace all owners of a partition, or all
-voters. It also waits for every joining node to report, and stays ready for HANDOVER_MS.
+voters. It also waits for every joining node to report, and stays ready for HANDOVER_MS; for
+longer if it could end a change stream that is open. A joining node that will own nothing is never
+awaited.
+
+Like every end of a change, the final epoch must discard no reachable copy (`holders`).
 
 Any member may propose the final epoch from the members' reports; Paxos picks one proposal.
 
@@ -29,6 +33,7 @@ See design/membership.md#ring-changes.
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from dynamo.membership.reconfiguration.holders import LastCopy, find_last_copies
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import (
     Topology,
@@ -40,6 +45,7 @@ from dynamo.membership.topology import (
 from dynamo.model.placements import Placement, count_majority, count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId, PartitionId
+from dynamo.ring.history import list_endangered
 from dynamo.ring.joint import is_bulk_change, leaving, must_copy
 from dynamo.ring.quorums import count_needed
 
@@ -51,6 +57,9 @@ block the change longer; lowering it lets a mere restart cost writes one copy.""
 HANDOVER_MS = 2000.0
 """How long change streams have to drain the old owners of a bulk change (dynamo.model.cursors).
 Raising it ends the change later; lowering it makes more cursors too old."""
+CONSUMER_PAUSE_MS = 30_000.0
+"""The same if the change could end a stream that has polled within this time. Raising it ends such
+a change later; lowering it ends the streams of slower consumers."""
 
 
 class Quorum(NamedTuple):
@@ -93,6 +102,18 @@ def list_table_quorums(table: TableConfig, topology: Topology) -> list[Quorum]:
     return [Quorum(group, r, w, is_new=is_new) for group in table.quorum_groups]
 
 
+def list_awaited_joiners(topology: Topology) -> list[NodeId]:
+    """Return the joining members that will own data, and all those of a new region."""
+    ring, target = topology.ring, topology.target or topology.ring
+    joining = leaving(target, ring)
+    if not joining or target.slots != ring.slots:
+        return [*joining]
+    partitions = map(PartitionId, range(ring.partitions))
+    owners = {node for at in partitions for node in target.preference_list(at, target.widest)}
+    # Otherwise those of a region without tables could all end up without a vote.
+    return [node for node in joining if node in owners or ring.regions]
+
+
 class ProgressReport(NamedTuple):
     """A member's progress in a ring change or quorum transition."""
 
@@ -105,6 +126,8 @@ class ProgressReport(NamedTuple):
     """Hints to deliver before it may leave."""
     in_sync: bool = False
     """Whether anti-entropy has matched it with all co-owners during the quorum transition."""
+    is_watched: bool = False
+    """Whether it has lately served a change stream of an endangered table."""
 
 
 class PartitionProgress(NamedTuple):
@@ -126,8 +149,10 @@ class RingChange:
 
     __slots__ = (
         "_absent_ms",
+        "_endangered",
         "_first_epoch",
         "_is_bulk",
+        "_joining",
         "_leaving",
         "_moving",
         "_placed_epoch",
@@ -148,6 +173,10 @@ class RingChange:
         self._absent_ms: dict[NodeId, float] = {}
         self._leaving = leaving(topology.ring, topology.target)
         self._is_bulk = is_bulk_change(topology.ring, topology.target)
+        is_founding = self._is_bulk or bool(topology.ring.regions)
+        self._joining = list_awaited_joiners(topology) if is_founding else []
+        """Without tables they copy nothing, but need a report to become voters."""
+        self._endangered: list[int] | None = None
         self._ready_ms: float | None = None
         self._moving = tuple(
             PartitionId(partition)
@@ -201,9 +230,7 @@ class RingChange:
 
         A leaving member that is not `up` and has never reported is presumed dead.
         """
-        if any(node in up and not self.has_epoch(node) for node in self._leaving):
-            return False
-        if self.topology.is_pending or self._list_silent_joiners():
+        if self.topology.is_pending or self.list_silent(up):
             return False
         return not any(self._undelivered_hints()) and all(
             self.partition_status(partition).phase == "ready" for partition in self._moving
@@ -223,9 +250,32 @@ class RingChange:
 
     def may_finish(self, up: Collection[NodeId], now_ms: float) -> bool:
         """Return whether the change is ready, and any handover has ended."""
-        if self._is_bulk and (self._ready_ms is None or now_ms < self._ready_ms + HANDOVER_MS):
+        wait_ms = CONSUMER_PAUSE_MS if self._is_watched() else HANDOVER_MS
+        if self._is_bulk and (self._ready_ms is None or now_ms < self._ready_ms + wait_ms):
             return False
-        return self.is_ready(up)
+        return self.is_ready(up) and not self.list_last_copies(up)
+
+    def list_last_copies(self, up: Collection[NodeId]) -> list[LastCopy]:
+        """Return what the final epoch would discard, because too many new owners are down.
+
+        The copying that followed a `force` has read what the lost ones shared with an old owner.
+        """
+        topology = self.topology
+        if topology.is_resizing or all(node in up for node in topology.members):
+            return []
+        final = finish_change(topology, {})
+        return [*find_last_copies(topology, final, final.ring, {*up}, topology.lost)]
+
+    def list_endangered(self) -> list[int]:
+        """Return the ids of the tables whose streams end unless they are handed over."""
+        if self._endangered is None:
+            topology, tables = self.topology, self.topology.schema.effective_tables()
+            found = list_endangered(topology.ring, topology.target or topology.ring, tables)
+            self._endangered = [table.id for table in found]
+        return self._endangered
+
+    def _is_watched(self) -> bool:
+        return any(report.is_watched for report in self._reports.values())
 
     def finished(self) -> Topology:
         """Return the final topology. Requires `is_ready`."""
@@ -255,7 +305,7 @@ class RingChange:
             *(f"  {count} wait: {reason}" for reason, count in progress["waiting"].items()),
         ]
 
-    def progress(self) -> dict[str, Any]:
+    def progress(self, up: Collection[NodeId] = ()) -> dict[str, Any]:
         """Count the partitions that move, that are ready, and that wait for each reason."""
         statuses = [self.partition_status(partition) for partition in self._moving]
         waiting: dict[str, int] = {}
@@ -267,17 +317,18 @@ class RingChange:
             f"{node} leaves and hands over its {owed}": n for node, n in self._undelivered_hints()
         }
         if not waiting:
-            waiting = {f"{node} has not joined yet": 1 for node in self._list_silent_joiners()}
+            for node in self.list_silent(up):
+                step = "joined" if node in self._joining else "confirmed that it leaves"
+                waiting[f"{node} has not {step} yet"] = 1
+        if self.is_handing_over and self._is_watched():
+            waiting[f"change streams have {CONSUMER_PAUSE_MS / 1000:g} s to catch up"] = 1
         ready = sum(status.phase == "ready" for status in statuses)
         return {"partitions": len(statuses), "ready": ready, "waiting": waiting}
 
-    def _list_silent_joiners(self) -> list[NodeId]:
-        """Without tables they copy nothing, but need a report to become voters."""
-        ring, target = self.topology.ring, self.topology.target
-        joining = (
-            leaving(target, ring) if target is not None and (ring.regions or self._is_bulk) else ()
-        )
-        return [node for node in joining if not self.has_epoch(node)]
+    def list_silent(self, up: Collection[NodeId]) -> list[NodeId]:
+        """Return the joining and the reachable leaving members that have not reported."""
+        awaited = [*self._joining, *(node for node in self._leaving if node in up)]
+        return [node for node in awaited if not self.has_epoch(node)]
 
     def _undelivered_hints(self) -> Iterator[tuple[NodeId, int]]:
         """Yield each leaving member that still has hints, with their number."""

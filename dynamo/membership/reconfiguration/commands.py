@@ -11,6 +11,7 @@ from dynamo.membership.reconfiguration.candidates import Candidate
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.eviction import plan_eviction
 from dynamo.membership.reconfiguration.forcing import plan_force
+from dynamo.membership.reconfiguration.holders import name_nodes, protect_copies
 from dynamo.membership.reconfiguration.member_commands import plan_member_command
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
@@ -78,6 +79,8 @@ class CommandContext(NamedTuple):
     candidates: Mapping[str, Candidate] = MappingProxyType({})
     is_gathering: bool = False
     """Whether more nodes may be about to join automatically."""
+    never_present: AbstractSet[NodeId] = frozenset()
+    """The members that have been unreachable since before the change under way."""
 
     @property
     def rewinder(self) -> Rewinder:
@@ -180,6 +183,7 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
     )
     if planned is topology:
         return context.topology
+    planned = _protect_copies(planned, context)
     if planned.has_workers and context.protocol < V_WORKERS:
         raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
     # The rest of a frame is for tables that are created later.
@@ -187,6 +191,20 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
         raise InvalidRequest(
             f"a ring of {planned.ring.partitions} partitions and {len(planned.members)} workers "
             "is too large for `frame_bytes_max`; use fewer workers"
+        )
+    return planned
+
+
+def _protect_copies(planned: Topology, context: CommandContext) -> Topology:
+    """A new owner may have the last copy of what an unreachable old one had stored."""
+    up = {context.me.node, *context.up} - context.topology.lost
+    planned, discarded = protect_copies(context.topology, planned, up, context.never_present)
+    if discarded:
+        holders, absent = name_nodes(discarded)
+        raise InvalidRequest(
+            f"this would discard data on {', '.join(holders)} that may have no other copy while "
+            f"{', '.join(absent)} cannot be reached; start those nodes, or let the change finish "
+            "(`dynamo doctor` says how)"
         )
     return planned
 

@@ -1,28 +1,58 @@
-"""Plans `member force`: the same rings with fewer voters, or the final ring at once.
+"""Plans `member force`. During a ring change it takes the first of these that applies:
 
-The node that adopts the epoch and the command's dry run both call `plan_force`.
+    every node that receives data is reachable         the change continues
+    lost nodes were joining                            a target without them, or a cancel
+    no majority remained to cancel                     the change continues
+    ending the change discards no reachable copy       the final ring at once
+    otherwise                                          a target without the lost nodes
+
+If that is impossible, or would discard a reachable copy too (`holders`), the change continues.
+Without names, the command ends the change at once. If it may not, it gives up the unreachable nodes
+that join or leave.
+
+The node that adopts the epoch and the command's dry run both call `plan_force`. The plan therefore
+does not depend on how much has been copied.
 """
 
 from collections import Counter
 from collections.abc import Collection
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.change import RingChange
+from dynamo.membership.reconfiguration.holders import find_last_copies, name_nodes, protect_copies
 from dynamo.membership.reconfiguration.losses import Loss, find_losses
 from dynamo.membership.reconfiguration.paxos import Voter
+from dynamo.membership.reconfiguration.plan import (
+    Target,
+    describe_difference,
+    list_nodes,
+    plan_change,
+)
 from dynamo.membership.reconfiguration.rewinding import Rewinder
-from dynamo.membership.topology import Topology, force_epoch
+from dynamo.membership.topology import (
+    Topology,
+    cancel_change,
+    force_epoch,
+    retarget_change,
+    with_pending,
+)
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
+from dynamo.model.workers import node_of
 from dynamo.protocol import V_PENDING_CHANGES
+from dynamo.ring.joint import leaving
 from dynamo.ring.ring import Move
 
 
 class ForcePlan(NamedTuple):
     topology: Topology
     losses: dict[str, Loss]
+    lost: frozenset[NodeId]
+    """The members that it gives up."""
 
 
 def plan_force(
@@ -35,21 +65,100 @@ def plan_force(
 ) -> ForcePlan:
     """Return the epoch to adopt. `up` are the reachable members. Raises InvalidRequest."""
     lost, incomplete = _find_members(command, topology)
-    # Below protocol 13, a change that continued would wait for the lost members.
-    if lost and rewinder.protocol >= V_PENDING_CHANGES and _should_continue(topology, lost, up):
-        forced = force_epoch(topology, lost, proposer)
+    if command.down is not None:
+        up = {*topology.members}.difference(command.down)
+    if change is not None and topology.is_changing_ring:
+        # Below protocol 13, a change that continued would wait for the lost members.
+        may_continue = rewinder.protocol >= V_PENDING_CHANGES
+        forcing = _Forcing(change, proposer, {*up}, {*incomplete})
+        lost = lost or forcing.choose_lost()
+        forced = forcing.plan(lost, may_continue=may_continue)
     elif change is not None:
         forced = change.forced(lost, proposer).topology
-        forced = forced._replace(
-            given_up=tuple(sorted({*forced.given_up, *_find_waiting(topology)}))
-        )
     elif lost:
         description = f"disks of {', '.join(sorted(lost))} given up"
         forced = force_epoch(topology._replace(change=description), lost, proposer)
     else:
         raise InvalidRequest("no change is under way; name the members whose votes are lost")
     losses = find_losses(topology, forced, lost, incomplete)
-    return ForcePlan(rewinder.rewind_losses(forced, losses), losses)
+    return ForcePlan(rewinder.rewind_losses(forced, losses), losses, lost)
+
+
+class _Forcing(NamedTuple):
+    """A ring change that is to be forced."""
+
+    change: RingChange
+    proposer: Voter
+    up: AbstractSet[NodeId]
+    incomplete: AbstractSet[NodeId]
+
+    def choose_lost(self) -> frozenset[NodeId]:
+        """Return the members to give up for a command that names none. Raises InvalidRequest."""
+        topology = self.change.topology
+        ring, target = topology.ring, topology.target or topology.ring
+        ended = self.end(frozenset())
+        copies = [*find_last_copies(topology, ended, ring, self.up - self.incomplete)]
+        if not copies:
+            return frozenset()
+        if absent := {*leaving(ring, target), *leaving(target, ring)} - self.up - topology.lost:
+            return frozenset(absent)
+        raise InvalidRequest(
+            f"ending the change now would discard data that {', '.join(name_nodes(copies)[0])} "
+            "may not have handed over; wait for it, cancel it, or name the members that are lost"
+        )
+
+    def plan(self, lost: frozenset[NodeId], *, may_continue: bool) -> Topology:
+        topology, ended = self.change.topology, self.end(lost)
+        if not lost:
+            return ended
+        continued = force_epoch(topology, lost, self.proposer)
+        if may_continue and all(move.node in self.up for move in _list_gains(topology)):
+            return continued
+        joining = (lost - self.up).difference(topology.ring.names)
+        if joining and (reduced := self.remove(joining, lost)):
+            return reduced
+        remaining = [voter for voter in topology.voters if voter.node not in lost]
+        if may_continue and not is_majority(topology.group_voters(), remaining):
+            return continued
+        holding = self.up - lost - self.incomplete
+        if not any(find_last_copies(topology, ended, topology.ring, holding)):
+            return ended
+        receivers = {move.node for move in _list_gains(topology)}
+        return self.remove((lost & receivers) - self.up, lost) or continued
+
+    def end(self, lost: frozenset[NodeId]) -> Topology:
+        ended = self.change.forced(lost, self.proposer).topology
+        waiting = _find_waiting(self.change.topology)
+        return ended._replace(given_up=tuple(sorted({*ended.given_up, *waiting})))
+
+    def remove(self, members: AbstractSet[NodeId], lost: frozenset[NodeId]) -> Topology | None:
+        """Return a target without these members, or cancel their join; None if data is at risk."""
+        topology = self.change.topology
+        plans = [self.retarget(members)] if members else []
+        if not members <= {*topology.ring.names}:
+            plans.append(cancel_change(topology, self.change.incarnations()))
+        for planned in filter(None, plans):
+            amended, discarded = protect_copies(topology, planned, self.up - lost, frozenset())
+            if not discarded:
+                remaining = lost.intersection(amended.members)
+                # Without a lost voter, the others can still decide the epoch together.
+                has_voter = any(voter.node in lost for voter in topology.voters)
+                is_forced = has_voter or remaining
+                return force_epoch(amended, remaining, self.proposer) if is_forced else amended
+        return None
+
+    def retarget(self, members: AbstractSet[NodeId]) -> Topology | None:
+        """Return the change without the nodes of these members, if one remains and is possible."""
+        topology, nodes = self.change.topology, {*map(node_of, members)}
+        ring, target = topology.ring, topology.target or topology.ring
+        workers = {member for member in target.names if node_of(member) in nodes}
+        kept = tuple(each for name, each in list_nodes(target).items() if name not in nodes)
+        if workers.isdisjoint(self.up) and ring.slots == target.slots:
+            with suppress(InvalidRequest):  # Too few nodes would remain.
+                if (reduced := plan_change(Target(kept), ring, target).target) != ring:
+                    after = retarget_change(topology, reduced, describe_difference(ring, reduced))
+                    return with_pending(after, after.epoch, is_pending=topology.is_pending)
+        return None
 
 
 def _find_members(
@@ -63,19 +172,6 @@ def _find_members(
     if unknown := {*lost} - {*voters, *topology.members}:
         raise InvalidRequest(f"unknown member {min(unknown)}; the voters are {', '.join(voters)}")
     return frozenset(lost), incomplete
-
-
-def _should_continue(topology: Topology, lost: frozenset[NodeId], up: Collection[NodeId]) -> bool:
-    """Ending a ring change at once can discard a survivor's copy, which may be the last one.
-
-    It continues if it can now finish, or if the operator had no majority to cancel it.
-    """
-    if not topology.is_changing_ring:
-        return False
-    if all(move.node in up and move.node not in lost for move in _list_gains(topology)):
-        return True
-    remaining = [voter for voter in topology.voters if voter.node not in lost]
-    return not is_majority(topology.group_voters(), remaining)
 
 
 def _find_waiting(topology: Topology) -> set[NodeId]:

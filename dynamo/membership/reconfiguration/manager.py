@@ -23,7 +23,12 @@ from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.blockers import describe_blockers
 from dynamo.membership.reconfiguration.candidates import Candidates
-from dynamo.membership.reconfiguration.change import ProgressReport, RingChange, list_quorums
+from dynamo.membership.reconfiguration.change import (
+    CONSUMER_PAUSE_MS,
+    ProgressReport,
+    RingChange,
+    list_quorums,
+)
 from dynamo.membership.reconfiguration.codec import decode_message, encode_message
 from dynamo.membership.reconfiguration.commands import CommandContext, Postponed, plan_command
 from dynamo.membership.reconfiguration.epochs import (
@@ -47,6 +52,7 @@ from dynamo.membership.topology import FORCED_STEP, Topology, describe_change, w
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.admin.codec import parse_command
 from dynamo.messages.admin.commands import FinalizeUpgrade
+from dynamo.messages.downgrade import drop_new_fields
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
@@ -65,16 +71,19 @@ from dynamo.messages.membership import (
     TopologyRequest,
     TopologyResponse,
 )
+from dynamo.messages.registry import Message
 from dynamo.model.majorities import is_majority
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import (
     PROTOCOL_MAX,
+    V_BULK_HANDOVER,
     V_CONTINUATIONS,
     V_MEMBER_LISTS,
     V_PENDING_CHANGES,
     V_RESIZE,
+    V_RING_HISTORY,
 )
 from dynamo.ring.history import RingHistory
 
@@ -128,8 +137,11 @@ class ReconfigurationManager(Component):
         self._change: RingChange | None = None
         self._transition: QuorumTransition | None = None
         self._newcomers = Newcomers(state.topology)
-        base_epoch = state.topology.base_epoch
-        self.history = RingHistory(state.topology.ring, base_epoch, base_epoch - 1)
+        self._tracked = state.topology
+        self.history = state.topology.history or _assume_history(state.topology)
+        self.watched_ms: dict[int, float] = {}
+        """When this node last served a change stream of each table."""
+        self._never_present: set[NodeId] = set()
         self._candidates = Candidates()
         self._system = SystemReplication(state.topology, limits)
         self._start_tracking()
@@ -278,6 +290,7 @@ class ReconfigurationManager(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Announce the epoch on new links, retry proposals and report progress."""
         fresh, self._up = sorted(up - self._up), set(up)
+        self._never_present -= up
         effects = [each for node in fresh for each in self._apply(self._epochs.linked(node))]
         effects += self._apply(self._epochs.expire(now_ms))
         if (self._change or self._transition) and now_ms >= self._report_ms:
@@ -309,8 +322,9 @@ class ReconfigurationManager(Component):
         if change is None:
             waits = list(self._transition.waits_for()) if self._transition else []
             return {"change": None, "tables_wait_for": waits, **optional}
-        progress = {"epoch": topology.epoch, "what": describe_change(topology), **change.progress()}
-        if blockers := describe_blockers(change, self._up | {self._me.node}):
+        up, what = self._up | {self._me.node}, describe_change(topology)
+        progress = {"epoch": topology.epoch, "what": what, **change.progress(up)}
+        if blockers := describe_blockers(change, up):
             progress["blockers"] = blockers
         waits = list(progress["waiting"]) if topology.is_resizing else []
         return {"change": progress, "tables_wait_for": waits, **optional}
@@ -406,13 +420,39 @@ class ReconfigurationManager(Component):
         self._in_sync, self._report_ms = False, 0.0
         self._newcomers = Newcomers(topology, self._newcomers)
         self._candidates.forget(topology.members)
-        self.history = self.history.advance(topology.ring, topology.target, topology.base_epoch)
+        if topology is not self._tracked:
+            self._follow_history(topology)
         if topology.is_joint:
             self._change = RingChange(topology, list_quorums(topology))
             if previous is not None:
                 self._change.continue_from(previous)
         elif schema.before:
             self._transition = QuorumTransition(topology)
+
+    def _follow_history(self, topology: Topology) -> None:
+        before = self._tracked
+        if topology.history is None and topology.base_epoch > before.epoch + 1:
+            self.history = _assume_history(topology)
+        else:
+            self.history = topology.history or self._advance_history(topology)
+        self._tracked = topology
+        if self.history.change_epoch > before.epoch:
+            is_first = self.history.change_epoch == topology.epoch == before.epoch + 1
+            self._never_present = (
+                {*before.members} - self._up - {self._me.node} if is_first else set()
+            )
+        for table in [*filter(topology.schema.is_dropped, self.watched_ms)]:
+            del self.watched_ms[table]
+
+    def _advance_history(self, after: Topology) -> RingHistory:
+        before, has_handover = self._tracked, self.upgrades.versions.active >= V_BULK_HANDOVER
+        tables = before.schema.effective_tables()
+        return self.history.advance(before.rings, after.rings, tables, has_handover=has_handover)
+
+    def _add_history(self, planned: Topology) -> Topology:
+        if not planned.moved or self.upgrades.versions.active < V_RING_HISTORY:
+            return planned
+        return planned._replace(history=self._advance_history(planned))
 
     def _report(self, now_ms: float) -> list[Effect]:
         """Broadcast this node's progress, and finalize if all members are ready."""
@@ -422,25 +462,27 @@ class ReconfigurationManager(Component):
         slowdown = len(topology.members) / REPORTING_WORKERS if topology.has_workers else 1
         self._report_ms = now_ms + REPORT_MS * max(slowdown, 1)
         incarnation, lacking, hints = self._me.incarnation, self.lacking(), self.hints()
+        flags = self._in_sync, self._is_watched(now_ms)
         tracker.record_progress(
-            self._me.node,
-            ProgressReport(self._durable_epoch, incarnation, lacking, hints, self._in_sync),
+            self._me.node, ProgressReport(self._durable_epoch, incarnation, lacking, hints, *flags)
         )
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
-        report = EpochReport(
-            EPOCH_REPORT,
-            self._durable_epoch,
-            incarnation,
-            _pack_partitions(lacking),
-            hints,
-            self._in_sync,
+        report: Message = EpochReport(
+            EPOCH_REPORT, self._durable_epoch, incarnation, _pack_partitions(lacking), hints, *flags
         )
+        if self.upgrades.versions.active < V_RING_HISTORY:
+            report = drop_new_fields(report)
         if self._change is not None:
             self._change.expire_absent_leavers(self._up | {self._me.node}, now_ms)
             self._change.track_handover(self._up | {self._me.node}, now_ms)
         if self._transition is not None and not self._in_sync:
             self._check_in_sync(self._transition, now_ms)
         return [Broadcast(others, report), *self._finalize_if_ready(now_ms)]
+
+    def _is_watched(self, now_ms: float) -> bool:
+        """Return whether a stream has lately polled a table that the change endangers."""
+        watched = [id for id, ms in self.watched_ms.items() if now_ms - ms < CONSUMER_PAUSE_MS]
+        return bool(watched and self._change and {*watched} & {*self._change.list_endangered()})
 
     def _check_in_sync(self, transition: QuorumTransition, now_ms: float) -> None:
         """After all old hints are delivered, wait for a full anti-entropy match.
@@ -466,10 +508,10 @@ class ReconfigurationManager(Component):
                 for reason, packed in message.lacking
                 for partition in _unpack_partitions(packed)
             }
-            _, epoch, incarnation, _, hints, in_sync = message
+            _, epoch, incarnation, _, hints, in_sync, is_watched = message
             self._newcomers.record_report(source, epoch)
             tracker.record_progress(
-                source, ProgressReport(epoch, incarnation, lacking, hints, in_sync)
+                source, ProgressReport(epoch, incarnation, lacking, hints, in_sync, is_watched)
             )
         return []
 
@@ -510,6 +552,7 @@ class ReconfigurationManager(Component):
         """Propose an epoch that no client waits for."""
         if topology is None:
             return []
+        topology = self._add_history(topology)
         return self._apply(self._epochs.propose(NO_TICKET, topology, now_ms + FINISH_MS, now_ms))
 
     def _on_client_epoch(self, source: Source, message: ClientEpoch, now: Instant) -> list[Effect]:
@@ -558,6 +601,7 @@ class ReconfigurationManager(Component):
             context = self._build_context()._replace(
                 candidates=self._candidates.list_waiting(now_ms),
                 is_gathering=self._candidates.is_gathering(now_ms),
+                never_present=self._never_present,
             )
             plan = plan_command(command, message.epoch, context)
             if plan is self.topology:
@@ -576,7 +620,7 @@ class ReconfigurationManager(Component):
                 ADMIN_RESPONSE, message.id, "busy", self.topology.epoch, plan.reason
             )
             return [Send(source, busy), *self._propose(plan.preparation, now_ms)]
-        ticket = next(self._tickets)
+        ticket, plan = next(self._tickets), self._add_history(plan)
         self._pending_commands[ticket] = (source, message.id)
         if plan.epoch >= self.topology.epoch + FORCED_STEP:
             return self._apply(self._epochs.force(ticket, plan))
@@ -613,6 +657,10 @@ class ReconfigurationManager(Component):
             "busy": "this node is proposing another epoch; try again",
         }[result.verdict]
         return [Send(source, AdminResponse(ADMIN_RESPONSE, id, result.verdict, epoch, text))]
+
+
+def _assume_history(topology: Topology) -> RingHistory:
+    return RingHistory.assume(topology.base_epoch, has_moved=topology.moved)
 
 
 def _to_send(send: SendPaxos) -> Send:

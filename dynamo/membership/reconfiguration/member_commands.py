@@ -5,7 +5,7 @@ the same during a change                a new joint epoch from the same old ring
 the list that is in force               no epoch
 cancel, or the old ring's list          the old ring
 
-A new target restarts the copying. So of the edits, only a replacement and the removal of an
+A new target may move other partitions. So of the edits, only a replacement and the removal of an
 unreachable node may interrupt a change.
 """
 

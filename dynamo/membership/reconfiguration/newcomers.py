@@ -6,22 +6,24 @@ A *pending* epoch lists both rings, so members dial the joining nodes. Its quoru
 old ring alone.
 
 Invariant: nothing is copied in a pending epoch, and no final epoch follows it. To the next joint
-epoch it is therefore what the old ring is to the first.
+epoch it is therefore what the old ring is to the first. The new owners keep what they had copied,
+and then fetch only the differences (`dynamo.repair.handoff.transfers`).
 
 See design/membership.md#availability-during-a-change.
 """
 
 from collections.abc import Set as AbstractSet
 
+from dynamo.membership.reconfiguration.change import list_awaited_joiners
 from dynamo.membership.topology import Topology, with_pending
-from dynamo.model.types import NodeId
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo.ring.joint import leaving
 from dynamo.ring.quorums import count_needed
 
 ABSENT_MS = 10_000.0
 """How long a joining node may be unreachable. Raising it leaves quorums exposed to a second failure
-for longer; lowering it lets a mere restart discard the progress of the copy."""
+for longer; lowering it lets a mere restart interrupt the copying."""
 URGENT_MS = 1000.0
 """The same if it has never answered and quorums may depend on it, so that requests fail."""
 
@@ -53,11 +55,12 @@ class Newcomers:
         return with_pending(topology, topology.epoch + 1, is_pending=not topology.is_pending)
 
     def _is_overdue(self, absent: set[NodeId], up: AbstractSet[NodeId], now_ms: float) -> bool:
-        """A node that may have copied something is given up only if quorums may depend on it."""
+        """The others continue to copy while a node that has answered before fails no request."""
         if not absent or self._absent_since_ms is None:
             self._absent_since_ms = now_ms if absent else None
             return False
-        is_unheard, is_needed = not absent <= self._heard, _lacks_spare(self._topology, up)
+        is_unheard = not absent <= self._heard
+        is_needed = (_lacks_spare if is_unheard else _lacks_quorum)(self._topology, up - absent)
         limit_ms = URGENT_MS if is_unheard and is_needed else ABSENT_MS
         return (is_unheard or is_needed) and now_ms - self._absent_since_ms >= limit_ms
 
@@ -78,7 +81,23 @@ def await_newcomers(
 def _find_joining(topology: Topology) -> set[NodeId]:
     """The nodes of a new region own nothing yet, so no quorum waits for them."""
     ring, target = topology.ring, topology.target
-    return set() if target is None or target.slots != ring.slots else {*leaving(target, ring)}
+    return (
+        set() if target is None or target.slots != ring.slots else {*list_awaited_joiners(topology)}
+    )
+
+
+def _lacks_quorum(topology: Topology, up: AbstractSet[NodeId]) -> bool:
+    """Return whether a partition has too few reachable new owners for a table's R or W."""
+    tables, target = topology.schema.effective_tables(), topology.target or topology.ring
+    quorums = {(n, count_needed(at, max(at.r, at.w))) for at in tables for n in at.quorum_groups}
+    absent = {*target.names} - up
+    return any(
+        len({*owners} - absent) < min(needed, len(owners))
+        for n, needed in quorums
+        for partition in range(target.partitions)
+        for owners in [target.preference_list(PartitionId(partition), n)]
+        if not absent.intersection(owners).issubset(topology.ring.names)
+    )
 
 
 def _lacks_spare(topology: Topology, up: AbstractSet[NodeId]) -> bool:

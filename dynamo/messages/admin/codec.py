@@ -107,8 +107,8 @@ def _encode_fields(command: AdminCommand) -> tuple[object, ...]:
             return tuple(chain(*locations))
         case SetMembers(nodes, removed):
             return tuple(map(encode_listed_node, nodes)), removed
-        case ForceChange(lost, incomplete):
-            return lost if incomplete is None else (*lost, incomplete)
+        case ForceChange(lost, incomplete, down):
+            return *lost, *(names for names in (incomplete, down) if names is not None)
         case AddRegion(name, nodes):
             return name, *chain(*nodes)
         case DropTable(name, 0):
@@ -142,6 +142,8 @@ def _parse_member(action: str, fields: Sequence[Any]) -> MemberCommand | None:
             return SetMembers(tuple(map(parse_listed_node, nodes)), tuple(removed))
         case CancelChange.action, _:
             return CancelChange()
+        case ForceChange.action, [*lost, [*incomplete], [*down]]:
+            return ForceChange(*map(_parse_node_names, (lost, incomplete, down)))
         case ForceChange.action, [*lost, [*incomplete]]:
             return ForceChange(_parse_node_names(lost), _parse_node_names(incomplete))
         case ForceChange.action, _:

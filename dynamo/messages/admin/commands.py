@@ -93,6 +93,9 @@ class ForceChange(_Command, frozen=True):
     lost: tuple[NodeId, ...]
     incomplete: tuple[NodeId, ...] | None = None
     """The other members that lack data, if the sender knows them. Protocol 16."""
+    down: tuple[NodeId, ...] | None = None
+    """With `incomplete`, those that the sender could not reach when it made its dry run. The node
+    plans with them instead of its own view, so it does what the dry run said. Protocol 17."""
 
 
 class InitRegion(_Command, frozen=True):

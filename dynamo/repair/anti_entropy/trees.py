@@ -251,6 +251,16 @@ class MerkleTrees:
             return None
         return self.forest.tree(name[0], name[1])
 
+    def list_hashed(self, partition: PartitionId) -> list[int]:
+        """Return the placements with which this node owns a partition, or is about to."""
+        return sorted(self._hashed.get(partition, set()))
+
+    def pack_leaves(self, name: TreeName) -> bytes:
+        """Return the leaves of such a tree; empty for another one, or if it is not built yet."""
+        if name[0] in self._unbuilt or name[1] not in self._hashed.get(name[0], set()):
+            return b""
+        return self.forest.tree(name[0], name[1]).pack_leaves()
+
     def name_of(self, key: ItemKey) -> TreeName | None:
         """Return the name of an item's tree, or None if this node is not an owner."""
         name = partition_of_key(key), self.copies.get(table_of_key(key), 0)

@@ -7,6 +7,9 @@ Progress is logged after the records, so a restart resumes the transfer.
 A table that is created meanwhile has only joint writes, so finished partitions stay finished. The
 others include it, because an earlier incarnation of this node may have lost such writes.
 
+A write may skip the new owners while the change is pending or has another target. After any such
+epoch, the partitions that were copied are *kept*: each source sends only its `differences`.
+
 In a resize, only the resized tables are copied, and by the remaining owners too.
 
 Copying pauses before it takes the headroom for clients' writes, unless the change frees space here.
@@ -19,7 +22,13 @@ from typing import Any
 
 from dynamo.component import Decision, OnDurable
 from dynamo.config import TableConfig
-from dynamo.messages.kv import REGISTER_SCAN, RegisterScan
+from dynamo.messages.kv import (
+    DIFFERENCE_SCAN,
+    REGISTER_SCAN,
+    DifferenceScan,
+    PackedLeaves,
+    RegisterScan,
+)
 from dynamo.messages.registry import Message
 from dynamo.model.placements import Placement
 from dynamo.model.schema import CopyStart, Resize
@@ -33,6 +42,8 @@ from dynamo.ring.space import count_moves, is_relieved
 
 COPIED = "copied partitions"
 """Metadata name of the epoch in which the copying began, followed by the copied partitions."""
+KEPT = "kept partitions"
+"""The same for the partitions that had been copied before that epoch."""
 PAUSED = "copying is paused to leave disk space for writes; free some, or undo the change"
 EPOCH_BYTES = 8
 LEAVER_WAIT_MS = 5000.0
@@ -60,9 +71,13 @@ class Transfers(Rebuild):
         resizes: tuple[Resize, ...] = (),
         lost: frozenset[NodeId] = frozenset(),
         start: CopyStart | None = None,
+        kept: frozenset[PartitionId] = frozenset(),
+        pack_leaves: Callable[[NodeId, PartitionId], PackedLeaves | None] | None = None,
     ) -> None:
-        """`copied` is the progress from before a restart. `holds` returns whether a node has
-        persisted the joint epoch. `start` defaults to the epoch of `old`."""
+        """`copied` and `kept` are the progress from before a restart. `holds` returns whether a
+        node has persisted the joint epoch. `start` defaults to the epoch of `old`. `pack_leaves`
+        returns None for a source that cannot send differences."""
+        self._pack_leaves = pack_leaves
         self._first_epoch = start.epoch if start else old.epoch
         self._new, self._store, self._tables = new, store, tables
         self.only_tables = tuple(resize.table for resize in resizes)
@@ -100,7 +115,7 @@ class Transfers(Rebuild):
         super().__init__(me, old, (), missing, next_id, has_room, holds=holds, lost=lost)
         self.total = len(self.gained)
         self._syncing: set[PartitionId] = set()
-        self.done = self.gained & copied
+        self.done, self._kept = self.gained & copied, self.gained & kept
         self._up: set[NodeId] = set()
         self._leaving = frozenset(leaving(old, new)) - lost
         self._replaced = frozenset(() if me in old.names else leaving(old, new))
@@ -118,6 +133,17 @@ class Transfers(Rebuild):
         for partition in self.done | syncing:
             del self._copied[partition]
         self._log_progress(syncing)
+
+    def keep_copied(self, previous: "Transfers") -> None:
+        """Keep what an earlier epoch of the same ring change has copied for the same tables."""
+        copied = (previous._kept | previous.done | previous._syncing) & self.gained
+        self._kept = frozenset(
+            at for at in copied if self._list_gains(at) <= previous._list_gains(at)
+        )
+        self._store.put_meta(KEPT, self._encode_progress(self._kept))
+
+    def _list_gains(self, partition: PartitionId) -> set[Placement]:
+        return {n for n, _, _ in self._moves if self._me in self._new.preference_list(partition, n)}
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = {node for node in up if self._holds_epoch(node)}
@@ -158,7 +184,7 @@ class Transfers(Rebuild):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         paused = {"paused": True} if self._copied and self._lacks_headroom() else {}
-        return {"transfers": {"copied": len(self.done), "of": self.total, **paused}}
+        return {"transfers": {"copied": len(self._kept | self.done), "of": self.total, **paused}}
 
     def _replaces_dead(self) -> bool:
         return not self._replaced <= self._up
@@ -175,9 +201,12 @@ class Transfers(Rebuild):
     def _log_progress(self, copied: frozenset[PartitionId]) -> None:
         """Log the completion after the partitions' records."""
         self._syncing |= copied
-        listed = tuple(sorted(self.done | self._syncing))
-        value = self._first_epoch.to_bytes(EPOCH_BYTES, "big") + encode_partitions(listed)
+        value = self._encode_progress(self.done | self._syncing)
         self._store.put_meta(COPIED, value, OnDurable(partial(self._on_durable, copied)))
+
+    def _encode_progress(self, partitions: frozenset[PartitionId]) -> bytes:
+        listed = encode_partitions(tuple(sorted(partitions)))
+        return self._first_epoch.to_bytes(EPOCH_BYTES, "big") + listed
 
     def _on_durable(self, copied: frozenset[PartitionId], now_ms: float) -> list[Decision]:
         self._syncing -= copied
@@ -195,10 +224,15 @@ class Transfers(Rebuild):
                     others = [node for node in others if node not in self._unlinked_leavers]
                 yield others, min(max(len(old) - w + 1, 1), len(others))
 
-    def _build_scan(self, id: int, partition: PartitionId, after: ItemKey) -> Message:
-        if not self.only_tables:
-            return super()._build_scan(id, partition, after)
-        return RegisterScan(REGISTER_SCAN, id, partition, after, self.only_tables)
+    def _build_scan(
+        self, id: int, source: NodeId, partition: PartitionId, after: ItemKey
+    ) -> Message:
+        if self.only_tables:
+            return RegisterScan(REGISTER_SCAN, id, partition, after, self.only_tables)
+        pack = self._pack_leaves if partition in self._kept else None
+        if pack and (leaves := pack(source, partition)):
+            return DifferenceScan(DIFFERENCE_SCAN, id, partition, after, leaves)
+        return super()._build_scan(id, source, partition, after)
 
     def _reason(self, partition: PartitionId) -> str:
         """Return why a partition is not copied yet."""

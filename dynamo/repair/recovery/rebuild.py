@@ -115,6 +115,7 @@ class Rebuild(Component):
         self._next_id, self._has_room, self.is_given_up = next_id, has_room, is_given_up
         self._holds_epoch = holds
         self._lost, self._absent = lost, frozenset[NodeId]()
+        self._unlinked = frozenset[NodeId]()
         self._copied: dict[PartitionId, set[NodeId]] = {p: set() for p in sorted(missing)}
         self._partial: dict[PartitionId, set[NodeId]] = {}
         """Sources that were read to the end but omitted corrupt records, or were incomplete."""
@@ -181,6 +182,8 @@ class Rebuild(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Repeat late requests, resume paused scans, and start new ones up to the limit."""
         self._absent = self._lost - up
+        if self._copied:
+            self._unlinked = frozenset(self._ring.names) - up - self._lost
         self._expire_scans(up, now_ms)
         effects: list[Decision] = self._resume_scans(up, now_ms)
         up = {node for node in up if self._holds_epoch(node)}
@@ -271,14 +274,15 @@ class Rebuild(Component):
         return status
 
     def _list_awaited(self) -> list[NodeId]:
-        """Return the rebuilding sources without which some partition cannot be completed."""
+        """Return the rebuilding or unlinked sources that some partition needs."""
         awaited: set[NodeId] = set()
-        for partition, unusable in self._unusable.items():
+        for partition, copied in self._copied.items():
+            unusable = (self._unlinked - copied).union(self._unusable.get(partition, ()))
             if self._list_stranded(partition):  # another region refills it
                 continue
             for sources, needed in self._required_sources(partition):
                 blocking = unusable.intersection(sources)
-                if len(sources) - len(blocking) < needed:
+                if len(sources) - len(blocking | self._absent.intersection(sources)) < needed:
                     awaited |= blocking
         return sorted(awaited)
 
@@ -383,9 +387,11 @@ class Rebuild(Component):
     def _request_page(self, scan: _PausedScan, now_ms: float) -> Send:
         id = self._next_id()
         self._scans[id] = _Scan(scan.node, scan.partition, scan.after, now_ms, scan.timeout_ms)
-        return Send(scan.node, self._build_scan(id, scan.partition, scan.after))
+        return Send(scan.node, self._build_scan(id, scan.node, scan.partition, scan.after))
 
-    def _build_scan(self, id: int, partition: PartitionId, after: ItemKey) -> Message:
+    def _build_scan(
+        self, id: int, source: NodeId, partition: PartitionId, after: ItemKey
+    ) -> Message:
         if self._list_stranded(partition):
             return RefillScan(REFILL_SCAN, id, partition, after)
         return ReplicaScan(REPLICA_SCAN, id, partition, after)

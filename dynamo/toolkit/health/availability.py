@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from dynamo.membership.reconfiguration.blockers import format_replacement
 from dynamo.model.workers import group_by_node, node_of
 from dynamo.toolkit.health.clones import check_clones
 from dynamo.toolkit.health.findings import ClusterReport, Finding
@@ -30,12 +31,21 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
             yield _describe_unreachable(cluster, name)
         elif missing := node.status.partitions_missing:
             reads = "strong tables" if node.status.partitions_merged == missing else "reads"
+            remedy = (
+                "Keep the other owners running until it finishes. If it stays rebuilding, "
+                "see the findings about quorums and disks."
+            )
+            if awaited := _list_awaited_sources(cluster.of_workers, name):
+                remedy = (
+                    f"Start {', '.join(group_by_node(awaited))}, which it must copy from. If that "
+                    "is impossible, accept the loss of the writes that only they had. "
+                    f"{_describe_forcing(cluster.of_workers, awaited)}"
+                )
             yield Finding(
                 "warning",
                 f"{name} is rebuilding {missing} of its {node.status.partitions} partitions, "
                 f"which do not count for {reads} meanwhile",
-                "Keep the other owners running until it finishes. If it stays rebuilding, "
-                "see the findings about quorums and disks.",
+                remedy,
                 name,
             )
     statuses = dict(cluster.statuses())
@@ -59,6 +69,12 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
             )
 
 
+def _list_awaited_sources(cluster: ClusterReport, node: str) -> list[str]:
+    """Return the stopped members without which a node's rebuild cannot end."""
+    own = [status for name, status in cluster.statuses() if node_of(name) == node]
+    return [at for at in cluster.list_down() if any(at in each.rebuild_waits_for for each in own)]
+
+
 def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
     node = cluster.nodes[name]
     if linked := cluster.linked_to(name):
@@ -69,11 +85,17 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
             "Check its load and free connections, and that this address is reachable from here.",
             name,
         )
-    if name in cluster.list_joining():
+    replacement = (
+        f"If its host is gone for good, start a new node with `--join` and run "
+        f"{format_replacement(name)}."
+    )
+    if name not in cluster.of_workers.rings.both[-1].names:
+        replacement = "If its host is gone for good, let the ring change remove it."
+    elif name in cluster.list_joining():
         return Finding(
             "warning",
             f"{name} at {node.address} is to join the ring, but does not respond ({node.reason})",
-            f"Run `dynamo member cancel`, or if that address is right, start {name} with `--join`.",
+            f"Start {name} at that address with `--join`. {replacement}",
             name,
         )
     views = [status.members[name] for _, status in cluster.statuses() if name in status.members]
@@ -83,8 +105,7 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
     return Finding(
         "warning",
         f"{name} at {node.address} {state} ({node.reason})",
-        f"{step}; it catches up by itself. If its host is gone for good, start a new node "
-        f"with `--join` and run `dynamo member commit replace {name} NEW --address HOST:PORT`.",
+        f"{step}; it catches up by itself. {replacement}",
         name,
     )
 
@@ -160,23 +181,24 @@ def _describe_replacement(cluster: ClusterReport, stopped: list[str]) -> str:
     staying = [name for name in group_by_node(stopped) if name in target.names]
     steps = []
     if stopped and cluster.blocks_changes(stopped):
-        steps.append(f"run `dynamo member force {' '.join(group_by_node(stopped))}`")
+        # Giving up a joining node would take it out of the change.
+        owners = [name for name in stopped if name in cluster.rings.ring.names]
+        steps.append(f"run `dynamo member force {' '.join(group_by_node(owners))}`")
     if staying:
-        commands = (
-            f"`dynamo member commit replace {at} NEW --address HOST:PORT`" for at in staying
-        )
-        steps.append(f"start a new node for each with `--join` and run {', '.join(commands)}")
+        commands = ", ".join(map(format_replacement, staying))
+        steps.append(f"start a new node for each with `--join` and run {commands}")
     return f" If their hosts are gone for good, {'; then '.join(steps)}." if steps else ""
 
 
 def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
     """Find ring changes, undelivered hints and stalled anti-entropy."""
     if (change := cluster.newest_status().change) is not None:
+        reasons = sorted(change.waiting, key=change.waiting.__getitem__, reverse=True)
         yield Finding(
             "note",
             f"The ring is changing, with {change.ready} of {change.partitions} partitions ready: "
-            f"{change.what}",
-            "`dynamo transfers` shows what it waits for; `dynamo member cancel` undoes it.",
+            f"{change.what}{''.join(f'; it waits: {reason}' for reason in reasons[:1])}",
+            "`dynamo transfers` shows everything that it waits for.",
         )
         for blocker in change.blockers:
             remedy = "Start those nodes. If they are lost for good, run that command."

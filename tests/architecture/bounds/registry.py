@@ -486,6 +486,17 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_hint_delivery.py::test_window_is_bounded_in_count_and_bytes",
     ),
     Bound(
+        "page of a copied partition's differences",
+        (
+            "dynamo.repair.handoff.differences:KEYS_MAX",
+            "dynamo.repair.handoff.differences:ROWS_MAX",
+        ),
+        "the rest goes in the next page",
+        "",
+        "guarantees/ring_agreement/test_reachable_copies.py"
+        "::test_after_a_pending_epoch_only_the_missed_writes_are_copied",
+    ),
+    Bound(
         "page of a former owner's handoff",
         (
             "dynamo.repair.handoff.former_owner:PAGE_ROWS_MAX",

@@ -5,12 +5,14 @@ from membership_cluster import CART, KEYS, MembershipCluster, address_of
 
 from dynamo.errors import Code
 from dynamo.membership.reconfiguration.candidates import EXPIRY_MS, GATHER_LISTED_MS, GATHER_MS
+from dynamo.membership.reconfiguration.change import CONSUMER_PAUSE_MS
 from dynamo.membership.reconfiguration.plan import list_nodes
 from dynamo.messages.kv import FAILED
 from dynamo.messages.membership import ANNOUNCE_NODE, AnnounceNode
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE, Watch
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.repair.handoff.transfers import Transfers
+from dynamo_client.cli.plan_streams import name_endangered
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +39,7 @@ def build(founders=3, spares=0, zones=""):
 
 
 def finish(cluster, via="n1", step=lambda: None):
-    for _ in range(100):
+    for _ in range(200):
         cluster.pass_ms(250, 125)
         step()
         if not (topology := cluster.cores[via].topology).is_joint:
@@ -57,15 +59,15 @@ def announce(cluster, settings, is_automatic=False, group_size=1):
 
 
 class Stream:
-    def __init__(self, cluster):
-        self.cluster, self.cursor, self.keys = cluster, b"", set()
+    def __init__(self, cluster, table=CART):
+        self.cluster, self.table, self.cursor, self.keys = cluster, table, b"", set()
         self.poll("n1")
 
     def poll(self, via):
         """Read to the end, and return the code of a failure."""
         while True:
             request = Watch(
-                WATCH, self.cluster.next_id(), deadline_ms=1, table=CART, cursor=self.cursor
+                WATCH, self.cluster.next_id(), deadline_ms=1, table=self.table, cursor=self.cursor
             )
             page = self.cluster.ask(via, request)
             if page.kind != WATCH_RESPONSE:
@@ -186,6 +188,11 @@ def test_too_few_sources_need_force_which_spares_other_tables():
     commit(cluster, [1, 2, 3], (4, 5))
     cluster.pass_ms(8000, 500)
     assert "member force n4 n5" in cluster.cores["n1"].kernel.status()["change"]["blockers"][0]
+    assert cluster.admin("n1", "force", "n4").verdict == "won"
+    cluster.pass_ms(2000, 500)
+    assert (
+        "member force n5` may lose" in cluster.cores["n1"].kernel.status()["change"]["blockers"][0]
+    )
     assert cluster.admin("n1", "force", "n4", "n5").verdict == "won"
     assert_on_every_owner(cluster, finish(cluster).ring)
     core = cluster.cores["n1"]
@@ -209,14 +216,42 @@ def test_a_running_stream_outlives_every_member_and_a_paused_one_is_told():
     assert paused.poll("n4") == Code.CURSOR_TOO_OLD
 
 
-@pytest.mark.parametrize("steps", [[4, 3], [3]])
-def test_a_saved_cursor_outlives_w_members_only_if_they_leave_in_turn(steps):
-    cluster = build(5)
-    stream = Stream(cluster)
+@pytest.mark.parametrize(("steps", "ended"), [([4, 3], []), ([3], ["ledger"])])
+def test_a_saved_cursor_ends_only_if_the_plan_says_so(steps, ended):
+    cluster, announced = build(5), set()
+    tables = cluster.config.tables
+    streams = {table.name: Stream(cluster, table.id) for table in tables}
     for size in steps:
         commit(cluster, range(1, size + 1), range(size + 1, 6))
+        announced.update(name_endangered(*cluster.cores["n1"].topology.rings.both, tables))
         finish(cluster)
-    assert stream.poll("n1") == (None if steps[1:] else Code.CURSOR_TOO_OLD)
+    assert [name for name, stream in streams.items() if stream.poll("n1")] == [*announced] == ended
+
+
+def test_a_shrinking_cluster_waits_for_a_slow_consumer_only_if_there_is_one():
+    for is_watched in False, True:
+        cluster = build(5)
+        stream = Stream(cluster, cluster.config.table("ledger").id if is_watched else CART)
+        commit(cluster, [1, 2, 3], (4, 5))
+        cluster.pass_ms(CONSUMER_PAUSE_MS - 5000, 1000)
+        assert cluster.cores["n1"].topology.is_joint == is_watched
+        assert stream.poll("n1") is None
+        finish(cluster)
+        assert stream.poll("n1") is None
+
+
+@pytest.mark.parametrize("table", ["cart", "ledger"])
+def test_a_cancel_ends_no_stream_even_at_a_node_that_missed_the_change(table):
+    cluster = build(3, 3)
+    stream = Stream(cluster, cluster.config.table(table).id)
+    cluster.stop("n3")
+    commit(cluster, range(1, 8))
+    cluster.pass_ms(500)
+    assert stream.poll("n1") is None
+    assert cluster.admin("n1", "cancel").verdict == "won"
+    cluster.start("n3")
+    cluster.pass_ms(500)
+    assert stream.poll("n3") is None
 
 
 def test_growth_moves_each_replica_once_and_keeps_a_saved_cursor():

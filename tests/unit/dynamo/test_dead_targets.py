@@ -59,7 +59,7 @@ def test_dead_joining_node_is_replaced() -> None:
 
 @pytest.mark.compiled
 @pytest.mark.slow
-def test_retargeting_restarts_transfers() -> None:
+def test_retargeting_checks_the_copies_again() -> None:
     cluster = joining_cluster()
     cluster.pass_ms(COPY_MS)  # four members
     cluster.add(N5)
@@ -72,7 +72,8 @@ def test_retargeting_restarts_transfers() -> None:
     assert before["copied"] > 0
     # A write of this epoch may count in all but n2, which so would not have it.
     assert replace_member(cluster, N3, N5).verdict == "won"
-    assert transfer_progress(cluster, N2)["copied"] == 0
+    assert len(cluster.cores[N2].reconfiguration.lacking()) == transfer_progress(cluster, N2)["of"]
+    assert transfer_progress(cluster, N2)["copied"] > 0
     cluster.stop(N3)
     cluster.pass_ms(COPY_MS + HANDOVER_MS)
     assert cluster.cores[N2].topology.members == (N2, N4, N5)

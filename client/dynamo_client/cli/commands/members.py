@@ -273,9 +273,9 @@ def force(
     Use this when half of the voters, or more copies than W tolerates, are lost. Then replace each
     named member, or let it rebuild: it counts towards quorums again with whatever data remains.
 
-    A membership change in progress keeps copying data from the surviving members if it can, or if
-    no majority is left. Otherwise the change ends at once, without making the remaining copies. It
-    also ends at once if you name no member.
+    A membership change in progress keeps copying from the surviving members if it can. A lost
+    node that was joining is taken out of the change. If you name no member, the change ends at
+    once, but never if that would discard data on a reachable node. The output says what happens.
     """
     run(context, lambda db: member_change.force(db, lost or [], yes))
 

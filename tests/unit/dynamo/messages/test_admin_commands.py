@@ -59,6 +59,7 @@ FORMS = [
     (ForceChange(()), "force", ()),
     (ForceChange(("n1", "n2")), "force", ("n1", "n2")),
     (ForceChange(("n1",), ()), "force", ("n1", ())),
+    (ForceChange((), (), ("n2",)), "force", ((), ("n2",))),
     (InitRegion("eu"), "init region", ("eu",)),
     (AddRegion("us", (NODE, NODE)), "add region", ("us", *N4, *N4)),
     (RemoveRegion("us"), "remove region", ("us",)),

@@ -61,6 +61,9 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
     *_, found, unchecked = db.printed_before_change.splitlines() if yes else result.lines
     assert all(part in found for part in ("/n2/damaged-1", "`dynamo-node recover`"))
     assert unchecked.startswith("n4 could not be checked")
+    printed = db.printed_before_change.splitlines() if yes else result.lines
+    assert any("lose every item" in loss for loss in result.json["losses"])
+    assert {*result.json["losses"]} <= {*printed}
 
 
 @pytest.mark.parametrize("action", ["leave", "replace"])

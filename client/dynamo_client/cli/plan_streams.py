@@ -1,0 +1,26 @@
+"""Which change streams a ring change can end."""
+
+from collections.abc import Iterable
+
+from dynamo.membership.reconfiguration.change import CONSUMER_PAUSE_MS
+from dynamo.model.system_tables import is_internal
+from dynamo.model.table_config import TableConfig
+from dynamo.ring.history import list_endangered
+from dynamo.ring.joint import is_bulk_change
+from dynamo.ring.ring import Ring
+
+
+def name_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[str]:
+    """The stream of a transactional table reads its change log, which moves like any data."""
+    return sorted(
+        at.name for at in list_endangered(ring, target, tables) if not is_internal(at.name)
+    )
+
+
+def describe_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[str]:
+    if not (names := name_endangered(ring, target, tables)):
+        return []
+    condition = "catch up while the data is copied"
+    if is_bulk_change(ring, target):
+        condition = f"keep up, and poll at least every {CONSUMER_PAUSE_MS / 1000:g} s"
+    return [f"change streams of {', '.join(names)} may end, unless their consumers {condition}"]
