@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import pytest
 from older_protocols import Releases
+from operator_simulation.scenario import OperatorScenario, draw_shape
 from request_simulation.scenario import Plan, RequestScenario, draw_plan
 from rewind_simulation import SHAPE, RewindScenario, draw_rewind_plan
 from tiny_limits import TinyLimits, apply_tiny_limits, draw_tiny_limits
@@ -44,18 +45,20 @@ WARM_KEYS = 2
 
 
 class Family(StrEnum):
-    """The scenarios: model clients on plain or strong tables, the production callers, or losses."""
+    """The scenarios: model clients on plain or strong tables, production callers, or operators."""
 
     PLAIN = "plain"
     STRONG = "strong"
     REQUESTS = "requests"
     REWINDS = "rewinds"
+    OPERATORS = "operators"
 
 
 ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
 """Its length is odd, because the strong configurations vary with `seed % 4`."""
 REWIND_PERIOD = 15
-"""One seed in this many accepts losses instead."""
+"""One seed in this many accepts losses instead, and another plays the operator."""
+OPERATOR_OFFSET = 9
 
 
 class Setup(NamedTuple):
@@ -75,6 +78,8 @@ class Setup(NamedTuple):
         elif self.family is Family.REWINDS:
             witnesses, ways = draw_rewind_plan(self.seed)
             text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
+        elif self.family is Family.OPERATORS:
+            text = f"{cluster.nodes} nodes; {', '.join(table.name for table in cluster.tables)}"
         else:
             text = describe_config(cluster)
         text += f"; {cluster.workers} workers" if cluster.workers > 1 else ""
@@ -102,6 +107,8 @@ class Result(NamedTuple):
 def choose_family(seed: int, regions: bool = False) -> Family:
     if regions:
         return Family.PLAIN
+    if seed % REWIND_PERIOD == OPERATOR_OFFSET:
+        return Family.OPERATORS
     return Family.REWINDS if (seed + 1) % REWIND_PERIOD == 0 else ROTATION[seed % len(ROTATION)]
 
 
@@ -113,6 +120,8 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         )
     if family is Family.REWINDS:
         return Setup(seed, family, Plan(SHAPE))
+    if family is Family.OPERATORS:
+        return Setup(seed, family, Plan(draw_shape(seed)))
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
@@ -173,6 +182,8 @@ def _run_requests(
 ) -> tuple[str, dict[str, int]]:
     if setup.family is Family.REWINDS:
         scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
+    elif setup.family is Family.OPERATORS:
+        scenario = OperatorScenario(setup.seed, trace)
     else:
         scenario = RequestScenario(setup.seed, setup.plan, setup.releases, trace)
     violation = ""

@@ -1,0 +1,61 @@
+"""Random membership commands keep the properties of `operator_simulation`."""
+
+import pytest
+from operator_simulation.properties import DISCARDED, NOT_REPAIRED, RECOPIED, UNANNOUNCED
+from operator_simulation.scenario import OperatorScenario
+
+from dynamo.membership.reconfiguration import forcing
+from dynamo.repair.handoff.transfers import Transfers
+from dynamo.ring.history import RingHistory
+from dynamo.testing.cluster.store import Violation
+from dynamo.toolkit.health import availability
+from dynamo_client.cli import force_preview
+
+pytestmark = pytest.mark.slow
+
+BUGS = {
+    "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 0),
+    "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 0),
+    "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 0),
+    "a cancel ends streams": (
+        RingHistory,
+        "advance",
+        lambda _, before, after, *__, **___: RingHistory.assume(after.epoch, has_moved=True),
+        UNANNOUNCED,
+        0,
+    ),
+    "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 0),
+    "doctor advises a cancel": (
+        availability,
+        "format_replacement",
+        lambda node: f"`dynamo member cancel`, `dynamo member commit replace {node} NEW`",
+        NOT_REPAIRED,
+        0,
+    ),
+}
+"""The patch, the property that it breaks, and a seed to try first."""
+
+
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize("seed", range(12))
+def test_any_commands_keep_the_properties(seed):
+    OperatorScenario(seed).run()
+
+
+@pytest.mark.rotating(2)
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_breaks_its_property(name, monkeypatch, record_property):
+    *patch, broken, first = BUGS[name]
+    monkeypatch.setattr(*patch)
+    for seed in (first, *range(200)):
+        try:
+            OperatorScenario(seed).run()
+        except Violation as violation:
+            if str(violation).startswith(broken):
+                break
+    else:
+        pytest.fail(f"no seed detects that {name}")
+    monkeypatch.undo()
+    OperatorScenario(seed).run()
+    if seed != first:
+        record_property("advice", f"to skip the search, set the seed of {name!r} to {seed}")
