@@ -110,7 +110,7 @@ V_TABLE_REWINDS: Final = 16  # cluster: a forced change rewinds only the tables 
 V_TOUCH_IDS: Final = 16  # both: a touch has an operation id
 
 V_DIFFERENCE_SCANS: Final = 17  # link: a new owner asks only for what it lacks of a partition
-V_FORCE_VIEWS: Final = 17  # cluster: `force` names the members that its dry run could not reach
+V_FORCE_VIEWS: Final = 17  # cluster: `force` carries its dry run's view, and may amend a change
 V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports name open streams
 
 

@@ -544,8 +544,11 @@ def with_voter(before: Topology, voter: Voter) -> Topology:
     ring, target, epoch = before.ring, before.target, before.epoch + 1
     voters = tuple(known[each.node] for each in ring.members if each.node in known)
     change = f"{voter.node} has a new disk" if target is None else before.change
-    target = None if target is None else target.at(epoch)
+    target, history = None if target is None else target.at(epoch), before.history
+    if history is not None and before.is_changing_ring:
+        history = history._replace(wiped=tuple(sorted({*history.wiped, voter.node})))
     return before._replace(
+        history=history,
         ring=ring.at(epoch),
         target=target,
         voters=voters,

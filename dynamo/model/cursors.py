@@ -119,6 +119,8 @@ class Handover(NamedTuple):
     target: TableOwnership
     is_copied: bool
     """Whether the copying had ended when the page began."""
+    first_epoch: int
+    """The epoch in which the copying began."""
 
 
 class MemberChanges(NamedTuple):
@@ -151,7 +153,7 @@ def advance_cursor(
     if not numbers:
         ends = {each.actor: each.upto for each in responses.values()}
         enough = ownership.fewest(responses.keys()) >= ownership.quorum
-        whole = epoch if handover is None else epoch - 1
+        whole = epoch if handover is None else handover.first_epoch - 1
         return Cursor(ends, epoch, whole) if enough else CursorProblem.UNREACHED
     positions = {each.actor: each.upto for each in responses.values() if each.reaches}
     resumed = {node for node, each in responses.items() if each.reaches}

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from dynamo.model.placements import Placement
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import PartitionId
+from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes
 from dynamo.ring.joint import Rings, is_bulk_change, leaving
 from dynamo.ring.ring import Ring
@@ -27,6 +27,10 @@ class RingHistory(NamedTuple):
     """No change that ended after this epoch has added or removed several nodes."""
     change_epoch: int = 0
     """Every epoch from this one on belongs to the change under way, whatever its target was."""
+    absent: tuple[NodeId, ...] = ()
+    """The members that were unreachable when that change began."""
+    wiped: tuple[NodeId, ...] = ()
+    """The members that have returned on another disk since then."""
 
     @staticmethod
     def assume(base_epoch: int, *, has_moved: bool) -> "RingHistory":
@@ -38,24 +42,35 @@ class RingHistory(NamedTuple):
     @staticmethod
     def from_value(value: Any) -> "RingHistory":
         """Parse the msgpack form. Raises TypeError or ValueError."""
-        since, previous, endangered, bulk, change, *_ = value
+        since, previous, endangered, bulk, change, absent, wiped, *_ = value
         tables = tuple(map(int, endangered))
-        return RingHistory(int(since), int(previous), tables, int(bulk), int(change))
+        nodes = (tuple(NodeId(str(node)) for node in each) for each in (absent, wiped))
+        return RingHistory(int(since), int(previous), tables, int(bulk), int(change), *nodes)
 
     def advance(
-        self, before: Rings, after: Rings, tables: Iterable[TableConfig], *, has_handover: bool
+        self,
+        before: Rings,
+        after: Rings,
+        tables: Iterable[TableConfig],
+        *,
+        handover_epoch: int,
+        down: Iterable[NodeId],
     ) -> "RingHistory":
-        """Return the history of the epoch that directly follows. Its number may be forced."""
+        """Return the history of the epoch that directly follows. Its number may be forced.
+
+        `handover_epoch` is the first in which a bulk change could hand streams over; 0 for none.
+        """
         ring, target, epoch = before.ring, before.target, after.epoch
         if after.ring.owners == ring.owners:
-            is_changing = target is not None and target != ring
-            return self if is_changing or not after.target else self._replace(change_epoch=epoch)
+            if (target is not None and target != ring) or after.target is None:
+                return self
+            return self._replace(change_epoch=epoch, absent=tuple(sorted(down)), wiped=())
         if target is None or after.ring.owners != target.owners:  # an eviction
             return RingHistory.assume(epoch, has_moved=True)
         is_bulk = is_bulk_change(ring, target)
         return RingHistory(
             # During a bulk change, a stream counts as drained only once it has been handed over.
-            before.epoch if is_bulk and has_handover and epoch == before.epoch + 1 else epoch,
+            handover_epoch if is_bulk and handover_epoch and epoch == before.epoch + 1 else epoch,
             self.since,
             tuple(table.id for table in list_endangered(ring, target, tables)),
             before.epoch if is_bulk else self.bulk_epoch,
@@ -65,9 +80,10 @@ class RingHistory(NamedTuple):
 def list_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[TableConfig]:
     """Return the tables for which a change can end a stream that was not drained meanwhile.
 
-    A write is in the logs of W old owners. If they all leave, an owner that stays still logs the
-    write when it is repaired. That does not restore the earlier versions of a strong item. A stream
-    of a local table cannot read the logs of members that it does not know yet.
+    A write is in the logs of W old owners, which may all leave. With W=1, streams rely on repair
+    anyway, so one owner that stays suffices. The versions of a strong item cannot be proved
+    complete once any majority has left. A stream of a local table cannot read the logs of members
+    that it does not know yet.
     """
     leavers, members = {*leaving(ring, target)}, {*ring.names}
 
@@ -77,7 +93,7 @@ def list_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> 
             old, new = ({*at.preference_list(partition, n)} for at in (ring, target))
             if is_strong and old & leavers and count_nodes(leavers) >= w:
                 return True
-            if old.isdisjoint(new) and len(old & leavers) >= w:
+            if len(old & leavers) >= (w if old.isdisjoint(new) else max(w, 2)):
                 return True
             if is_local and len(new & members) < (w if is_strong else 1):
                 return True

@@ -120,12 +120,14 @@ class WatchCoordinator(Component):
         *,
         is_handing_over: Callable[[], bool],
         history: RingHistory,
+        copy_epoch: int,
         has_former_regions: bool,
     ) -> None:
-        """`joined` returns the epoch in which a member joined, or 0 for a founder."""
+        """`joined` returns the epoch in which a member joined, or 0 for a founder. `copy_epoch` is
+        the one in which the change under way began to copy."""
         self._joined = joined
         self._is_handing_over, self._has_former_regions = is_handing_over, has_former_regions
-        self._history = history
+        self._history, self._copy_epoch = history, copy_epoch
         target = state.rings.target
         self._bulk_target = target if is_bulk_change(state.ring, target) else None
         self._state, self._restores = state, restores
@@ -315,7 +317,7 @@ class WatchCoordinator(Component):
         owning, handover = self._discount_eviction(self._find_ownership(request.table), watch), None
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
-            handover = Handover(target, watch.began_in_handover)
+            handover = Handover(target, watch.began_in_handover, self._copy_epoch)
         cursor = advance_cursor(watch.cursor, changes, self._list_members(watch), owning, handover)
         if watch.cursor.epoch > state.ring.epoch:
             is_known = any(each.actor in watch.cursor.numbers for each in changes.values())

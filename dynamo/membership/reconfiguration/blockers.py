@@ -66,13 +66,11 @@ def _describe_missing_receivers(change: RingChange, up: Collection[NodeId]) -> l
         commands = " and ".join(f"`dynamo member commit leave {node}`" for node in down)
         remedy = f"remove a node that is gone for good with {commands}, or replace it"
     else:
-        commands = " and ".join(map(format_replacement, down))
+        commands = " and ".join(
+            f"`dynamo member commit replace {node} NEW --address HOST:PORT`" for node in down
+        )
         remedy = f"if a node is gone for good, start another with `--join` and run {commands}"
     return [f"blocked until {', '.join(down)} can be reached to receive data; {remedy}"]
-
-
-def format_replacement(node: str) -> str:
-    return f"`dynamo member commit replace {node} NEW --address HOST:PORT`"
 
 
 def _can_spare(ring: Ring, nodes: Collection[NodeId]) -> bool:

@@ -189,6 +189,8 @@ class RingChange:
         if not self._first_epoch <= previous.topology.epoch < self.topology.epoch:
             return
         self._reports, self._absent_ms = previous._reports, previous._absent_ms
+        if self.topology.history is not None:  # It lets streams keep an earlier epoch's handover.
+            self._ready_ms = previous._ready_ms
         is_next = self.topology.epoch == previous.topology.epoch + 1
         if is_next and {each.n for each in self._quorums} <= {each.n for each in previous._quorums}:
             self._placed_epoch = previous._placed_epoch

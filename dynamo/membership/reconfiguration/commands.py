@@ -202,9 +202,9 @@ def _protect_copies(planned: Topology, context: CommandContext) -> Topology:
     if discarded:
         holders, absent = name_nodes(discarded)
         raise InvalidRequest(
-            f"this would discard data on {', '.join(holders)} that may have no other copy while "
-            f"{', '.join(absent)} cannot be reached; start those nodes, or let the change finish "
-            "(`dynamo doctor` says how)"
+            f"this would discard data on {', '.join(holders)} that may have no other copy, "
+            f"because {', '.join(absent)} cannot be reached or lost a disk; bring the data back, "
+            "or let the change finish (`dynamo doctor` says how)"
         )
     return planned
 

@@ -22,7 +22,12 @@ from typing import NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.membership.reconfiguration.change import RingChange
-from dynamo.membership.reconfiguration.holders import find_last_copies, name_nodes, protect_copies
+from dynamo.membership.reconfiguration.holders import (
+    LastCopy,
+    find_last_copies,
+    name_nodes,
+    protect_copies,
+)
 from dynamo.membership.reconfiguration.losses import Loss, find_losses
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.plan import (
@@ -43,7 +48,7 @@ from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
-from dynamo.protocol import V_PENDING_CHANGES
+from dynamo.protocol import V_FORCE_VIEWS, V_PENDING_CHANGES
 from dynamo.ring.joint import leaving
 from dynamo.ring.ring import Move
 
@@ -68,11 +73,12 @@ def plan_force(
     if command.down is not None:
         up = {*topology.members}.difference(command.down)
     if change is not None and topology.is_changing_ring:
-        # Below protocol 13, a change that continued would wait for the lost members.
-        may_continue = rewinder.protocol >= V_PENDING_CHANGES
         forcing = _Forcing(change, proposer, {*up}, {*incomplete})
-        lost = lost or forcing.choose_lost()
-        forced = forcing.plan(lost, may_continue=may_continue)
+        if rewinder.protocol >= V_FORCE_VIEWS:
+            lost = lost or forcing.choose_lost()
+            forced = forcing.plan(lost)
+        else:
+            forced = forcing.plan_unfinalized(lost, rewinder.protocol)
     elif change is not None:
         forced = change.forced(lost, proposer).topology
     elif lost:
@@ -96,35 +102,52 @@ class _Forcing(NamedTuple):
         """Return the members to give up for a command that names none. Raises InvalidRequest."""
         topology = self.change.topology
         ring, target = topology.ring, topology.target or topology.ring
-        ended = self.end(frozenset())
-        copies = [*find_last_copies(topology, ended, ring, self.up - self.incomplete)]
-        if not copies:
-            return frozenset()
-        if absent := {*leaving(ring, target), *leaving(target, ring)} - self.up - topology.lost:
+        absent = {*leaving(ring, target), *leaving(target, ring)} - self.up - topology.lost
+        if absent and self.list_discarded(frozenset()):
             return frozenset(absent)
-        raise InvalidRequest(
-            f"ending the change now would discard data that {', '.join(name_nodes(copies)[0])} "
-            "may not have handed over; wait for it, cancel it, or name the members that are lost"
-        )
+        self.require_safe_end(frozenset(), "wait for it, cancel it, or name the lost members")
+        return frozenset()
 
-    def plan(self, lost: frozenset[NodeId], *, may_continue: bool) -> Topology:
-        topology, ended = self.change.topology, self.end(lost)
+    def plan(self, lost: frozenset[NodeId]) -> Topology:
+        topology = self.change.topology
         if not lost:
-            return ended
+            return self.end(lost)
+        receivers = {move.node for move in _list_gains(topology)}
         continued = force_epoch(topology, lost, self.proposer)
-        if may_continue and all(move.node in self.up for move in _list_gains(topology)):
+        if receivers <= self.up:
             return continued
         joining = (lost - self.up).difference(topology.ring.names)
         if joining and (reduced := self.remove(joining, lost)):
             return reduced
-        remaining = [voter for voter in topology.voters if voter.node not in lost]
-        if may_continue and not is_majority(topology.group_voters(), remaining):
+        if not _has_majority(topology, lost):
             return continued
-        holding = self.up - lost - self.incomplete
-        if not any(find_last_copies(topology, ended, topology.ring, holding)):
-            return ended
-        receivers = {move.node for move in _list_gains(topology)}
+        if not self.list_discarded(lost):
+            return self.end(lost)
         return self.remove((lost & receivers) - self.up, lost) or continued
+
+    def plan_unfinalized(self, lost: frozenset[NodeId], protocol: int) -> Topology:
+        """Choose as a member of an earlier release would, but refuse to discard data."""
+        topology = self.change.topology
+        can_finish = {move.node for move in _list_gains(topology)} <= self.up - lost
+        # Below protocol 13, a change that continued would wait for the lost members.
+        may_continue = bool(lost) and protocol >= V_PENDING_CHANGES
+        if may_continue and (can_finish or not _has_majority(topology, lost)):
+            return force_epoch(topology, lost, self.proposer)
+        if _has_majority(topology, lost):
+            self.require_safe_end(lost, "cancel it, or remove or replace the nodes that it needs")
+        return self.end(lost)
+
+    def list_discarded(self, lost: frozenset[NodeId]) -> list[LastCopy]:
+        """Return the reachable copies that ending the change now would discard."""
+        topology, holding = self.change.topology, self.up - lost - self.incomplete
+        return [*find_last_copies(topology, self.end(lost), topology.ring, holding)]
+
+    def require_safe_end(self, lost: frozenset[NodeId], remedy: str) -> None:
+        if copies := self.list_discarded(lost):
+            raise InvalidRequest(
+                f"ending the change now would discard data that {', '.join(name_nodes(copies)[0])} "
+                f"may not have handed over; {remedy}"
+            )
 
     def end(self, lost: frozenset[NodeId]) -> Topology:
         ended = self.change.forced(lost, self.proposer).topology
@@ -153,7 +176,10 @@ class _Forcing(NamedTuple):
         ring, target = topology.ring, topology.target or topology.ring
         workers = {member for member in target.names if node_of(member) in nodes}
         kept = tuple(each for name, each in list_nodes(target).items() if name not in nodes)
-        if workers.isdisjoint(self.up) and ring.slots == target.slots:
+        # Without its successors, a replacement would merely remove a healthy node.
+        successors = {*leaving(target, ring)}
+        would_shrink = successors and successors <= workers and self.up & {*leaving(ring, target)}
+        if workers.isdisjoint(self.up) and ring.slots == target.slots and not would_shrink:
             with suppress(InvalidRequest):  # Too few nodes would remain.
                 if (reduced := plan_change(Target(kept), ring, target).target) != ring:
                     after = retarget_change(topology, reduced, describe_difference(ring, reduced))
@@ -172,6 +198,11 @@ def _find_members(
     if unknown := {*lost} - {*voters, *topology.members}:
         raise InvalidRequest(f"unknown member {min(unknown)}; the voters are {', '.join(voters)}")
     return frozenset(lost), incomplete
+
+
+def _has_majority(topology: Topology, lost: frozenset[NodeId]) -> bool:
+    remaining = [voter for voter in topology.voters if voter.node not in lost]
+    return is_majority(topology.group_voters(), remaining)
 
 
 def _find_waiting(topology: Topology) -> set[NodeId]:

@@ -24,7 +24,7 @@ class LastCopy(NamedTuple):
     partition: PartitionId
     holders: frozenset[NodeId]
     absent: frozenset[NodeId]
-    """The unreachable owners that may have the only other copies of a write."""
+    """The unreachable or wiped owners that may have had the only other copies of a write."""
 
 
 def find_last_copies(
@@ -33,10 +33,12 @@ def find_last_copies(
     complete: Ring,
     up: AbstractSet[NodeId],
     harmless: AbstractSet[NodeId] = frozenset(),
+    wiped: AbstractSet[NodeId] = frozenset(),
 ) -> Iterator[LastCopy]:
     """Yield what `after` would discard. `up` are the reachable members that have their data.
 
     `harmless` are unreachable owners that share no write with only the nodes that lose a partition.
+    `wiped` are reachable ones that may have lost such a write.
     """
     tables = before.schema.effective_tables()
     quorums = {(group, table.w_least) for table in tables for group in table.quorum_groups}
@@ -45,9 +47,9 @@ def find_last_copies(
             kept = {node for side in after.owners(partition, n) for node in side}
             holders = {node for side in before.owners(partition, n) for node in side} - kept
             owners = {*complete.preference_list(partition, n)}
-            gone = owners - (kept & up)
+            gone = owners - ((kept & up) - wiped)
             if holders & up and len(gone) >= w and not gone <= harmless:
-                yield LastCopy(partition, frozenset(holders & up), frozenset(owners - up))
+                yield LastCopy(partition, frozenset(holders & up), frozenset(gone - holders))
 
 
 def name_nodes(copies: list[LastCopy]) -> tuple[list[NodeId], list[NodeId]]:
@@ -88,7 +90,8 @@ def protect_copies(
     before: Topology, after: Topology, up: AbstractSet[NodeId], harmless: AbstractSet[NodeId]
 ) -> tuple[Topology, list[LastCopy]]:
     """Amend a cancel or a new target as far as possible. Return it, and what it still discards."""
-    if copies := [*find_last_copies(before, after, before.ring, up, harmless)]:
+    wiped = {*before.history.wiped} if before.history else set()
+    if copies := [*find_last_copies(before, after, before.ring, up, harmless, wiped)]:
         after = _keep_places(before, after, {each.partition for each in copies}, up)
-        copies = [*find_last_copies(before, after, before.ring, up, harmless)]
+        copies = [*find_last_copies(before, after, before.ring, up, harmless, wiped)]
     return after, copies

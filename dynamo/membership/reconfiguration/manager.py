@@ -141,7 +141,7 @@ class ReconfigurationManager(Component):
         self.history = state.topology.history or _assume_history(state.topology)
         self.watched_ms: dict[int, float] = {}
         """When this node last served a change stream of each table."""
-        self._never_present: set[NodeId] = set()
+        self._never_present = {*self.history.absent} - {me.node}
         self._candidates = Candidates()
         self._system = SystemReplication(state.topology, limits)
         self._start_tracking()
@@ -437,17 +437,20 @@ class ReconfigurationManager(Component):
             self.history = topology.history or self._advance_history(topology)
         self._tracked = topology
         if self.history.change_epoch > before.epoch:
-            is_first = self.history.change_epoch == topology.epoch == before.epoch + 1
-            self._never_present = (
-                {*before.members} - self._up - {self._me.node} if is_first else set()
-            )
+            self._never_present = {*self.history.absent} - self._up
         for table in [*filter(topology.schema.is_dropped, self.watched_ms)]:
             del self.watched_ms[table]
 
     def _advance_history(self, after: Topology) -> RingHistory:
         before, has_handover = self._tracked, self.upgrades.versions.active >= V_BULK_HANDOVER
-        tables = before.schema.effective_tables()
-        return self.history.advance(before.rings, after.rings, tables, has_handover=has_handover)
+        first_epoch = before.copy_start.epoch if before.history else before.epoch
+        return self.history.advance(
+            before.rings,
+            after.rings,
+            before.schema.effective_tables(),
+            handover_epoch=first_epoch if has_handover else 0,
+            down={*before.members} - self._up - {self._me.node},
+        )
 
     def _add_history(self, planned: Topology) -> Topology:
         if not planned.moved or self.upgrades.versions.active < V_RING_HISTORY:

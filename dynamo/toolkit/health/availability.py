@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 
-from dynamo.membership.reconfiguration.blockers import format_replacement
 from dynamo.model.workers import group_by_node, node_of
 from dynamo.toolkit.health.clones import check_clones
 from dynamo.toolkit.health.findings import ClusterReport, Finding
@@ -67,6 +66,10 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
                 "Look for CPU starvation, swapping or packet loss on its host.",
                 name,
             )
+
+
+def format_replacement(node: str) -> str:
+    return f"`dynamo member commit replace {node} NEW --address HOST:PORT`"
 
 
 def _list_awaited_sources(cluster: ClusterReport, node: str) -> list[str]:

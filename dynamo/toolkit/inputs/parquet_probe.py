@@ -92,7 +92,8 @@ class RowProbe(ExitStack):
 def _start_child(file: int, memory: int, page_bytes: int) -> "subprocess.Popen[bytes]":
     import pyarrow
 
-    needs_numpy = int(pyarrow.__version__.partition(".")[0]) < 18
+    major = int(pyarrow.__version__.partition(".")[0])
+    needs_numpy = major < 18
     slow_imports = ["pandas"] if needs_numpy else ["pandas", "numpy"]
     inheritance: dict[str, Any]
     copy = os.dup(file)  # The file may be standard input, which is a pipe in the child.

@@ -216,28 +216,35 @@ def test_a_running_stream_outlives_every_member_and_a_paused_one_is_told():
     assert paused.poll("n4") == Code.CURSOR_TOO_OLD
 
 
-@pytest.mark.parametrize(("steps", "ended"), [([4, 3], []), ([3], ["ledger"])])
+@pytest.mark.parametrize(("steps", "ended"), [([4, 3], []), ([3], ["cart", "ledger"])])
 def test_a_saved_cursor_ends_only_if_the_plan_says_so(steps, ended):
     cluster, announced = build(5), set()
-    tables = cluster.config.tables
+    tables = [cluster.config.table(name) for name in ("cart", "ledger")]
     streams = {table.name: Stream(cluster, table.id) for table in tables}
     for size in steps:
         commit(cluster, range(1, size + 1), range(size + 1, 6))
         announced.update(name_endangered(*cluster.cores["n1"].topology.rings.both, tables))
         finish(cluster)
-    assert [name for name, stream in streams.items() if stream.poll("n1")] == [*announced] == ended
+    assert (
+        [name for name, stream in streams.items() if stream.poll("n1")]
+        == sorted(announced)
+        == ended
+    )
 
 
 def test_a_shrinking_cluster_waits_for_a_slow_consumer_only_if_there_is_one():
     for is_watched in False, True:
         cluster = build(5)
-        stream = Stream(cluster, cluster.config.table("ledger").id if is_watched else CART)
+        streams = [Stream(cluster, cluster.config.table("ledger").id)] if is_watched else []
         commit(cluster, [1, 2, 3], (4, 5))
         cluster.pass_ms(CONSUMER_PAUSE_MS - 5000, 1000)
         assert cluster.cores["n1"].topology.is_joint == is_watched
-        assert stream.poll("n1") is None
-        finish(cluster)
-        assert stream.poll("n1") is None
+        assert not any(stream.poll("n1") for stream in streams)
+        # A new table neither prolongs the wait nor undoes the handover.
+        assert cluster.admin("n1", "create table", "later", {}).verdict == "won"
+        cluster.pass_ms(12_000, 1000)
+        assert not cluster.cores["n1"].topology.is_joint
+        assert not any(stream.poll("n1") for stream in streams)
 
 
 @pytest.mark.parametrize("table", ["cart", "ledger"])

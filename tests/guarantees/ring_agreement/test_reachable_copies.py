@@ -12,6 +12,7 @@ from dynamo.membership.topology import FORCED_STEP
 from dynamo.messages.kv import FAILED, ReplicaPage
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.keys import register_key
+from dynamo.protocol import PROTOCOL_16
 from dynamo.repair.handoff import differences
 
 pytestmark = pytest.mark.slow
@@ -91,6 +92,20 @@ def test_forcing_the_only_newcomer_cancels_its_join():
     assert cluster.finish() == ("n1", "n2", "n3")
 
 
+def test_forcing_a_dead_successor_keeps_the_healthy_node():
+    cluster = MembershipCluster(5, 8)
+    cluster.admin("n1", "replace", "n5", "n6", "", "", 1.0, *address_of("n6"))
+    assert cluster.admin("n1", "force", "n6").verdict == "won"
+    assert cluster.cores["n1"].topology.rings.both == (cluster.ring.at(3),)
+
+
+def test_before_finalizing_a_force_that_would_discard_data_is_refused():
+    cluster = SlowCluster()
+    cluster.grow(6, ["n4", "n5"])
+    cluster.cores["n1"].reconfiguration.upgrades.versions.active = PROTOCOL_16
+    assert "would discard" in cluster.admin("n1", "force", "n6").text
+
+
 def test_a_slow_change_is_not_cut_short():
     cluster = SlowCluster("n4", "n5", "n6")
     cluster.grow(6, ["n4", "n5", "n6"])
@@ -128,7 +143,17 @@ def test_a_cancel_waits_only_for_an_owner_that_took_part(single_copies, was_pres
         cluster.stop("n3")
     assert cluster.admin("n1", "replace", "n3", "n4", "", "", 1.0, *address_of("n4")).epoch == 2
     cluster.stop("n3")
+    cluster.stop("n1"), cluster.start("n1"), cluster.settle()
     assert cluster.admin("n1", "cancel").verdict == ("refused" if was_present else "won")
+
+
+def test_an_owner_that_has_lost_its_disk_is_no_holder():
+    cluster = SlowCluster("n6")
+    cluster.grow(6, ["n4", "n5", "n6"])
+    for name in "n2", "n3":
+        cluster.lose_disk(name)
+        cluster.pass_ms(500, 100)
+    assert "would discard" in cluster.admin("n1", "cancel").text
 
 
 def test_a_change_does_not_end_while_the_only_new_owner_is_down(single_copies):

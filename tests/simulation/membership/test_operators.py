@@ -6,10 +6,9 @@ from operator_simulation.scenario import OperatorScenario
 
 from dynamo.membership.reconfiguration import forcing
 from dynamo.repair.handoff.transfers import Transfers
-from dynamo.ring.history import RingHistory
 from dynamo.testing.cluster.store import Violation
 from dynamo.toolkit.health import availability
-from dynamo_client.cli import force_preview
+from dynamo_client.cli import force_preview, member_plan
 
 pytestmark = pytest.mark.slow
 
@@ -17,13 +16,7 @@ BUGS = {
     "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 0),
     "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 0),
     "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 0),
-    "a cancel ends streams": (
-        RingHistory,
-        "advance",
-        lambda _, before, after, *__, **___: RingHistory.assume(after.epoch, has_moved=True),
-        UNANNOUNCED,
-        0,
-    ),
+    "the plan omits streams": (member_plan, "name_endangered", lambda *_: [], UNANNOUNCED, 0),
     "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 0),
     "doctor advises a cancel": (
         availability,

@@ -42,7 +42,7 @@ class Properties:
         """The writes that a fault has once left on no reachable owner."""
         self.may_lose, self.may_rewind, self.may_end = set(), set(), set()
         """The tables that dry runs have named."""
-        self._destroyed = 0
+        self.destroyed, self._emptied = 0, set()
         self._copied: dict[tuple[str, int], int] = {}
         """The epoch in which each member last finished copying a partition."""
 
@@ -69,7 +69,8 @@ class Properties:
                 if (holders := self._list_holders(table, key)) and holders <= {*members}:
                     self._unreachable.add((table, key))
         if loses_disk:
-            self._destroyed += 1
+            self.destroyed += 1
+            self._emptied.update(members)
             self._copied = {at: epoch for at, epoch in self._copied.items() if at[0] not in members}
 
     def check_writes(self, table: str, readable: set[str]) -> set[str]:
@@ -77,7 +78,13 @@ class Properties:
         for key in self.acknowledged[table]:
             is_kept = (table, key) in self._unreachable or self._list_holders(table, key)
             require(is_kept, DISCARDED, f"no owner has {key} of {table}")
-            require(key in readable or table in self.may_lose, UNANNOUNCED, f"{table} lost {key}")
+            # With W=1, a node that returns on an empty disk loses writes without any command.
+            is_fragile = self._tables[table].w == 1 and self._has_new_disk()
+            require(
+                key in readable or table in self.may_lose or is_fragile,
+                UNANNOUNCED,
+                f"{table} lost {key}",
+            )
         return readable.intersection(self.acknowledged[table])
 
     def check_rewinds(self) -> None:
@@ -88,7 +95,7 @@ class Properties:
     def check_ended_stream(self, table: str, cursor: bytes, error: Exception) -> None:
         """The logs that W destroyed disks had are gone, whatever the operator does. And a plan
         speaks only of its own change, not of a consumer that was stuck through two."""
-        is_gone, history = self._destroyed >= self._tables[table].w, self._cluster.topology.history
+        is_gone, history = self.destroyed >= self._tables[table].w, self._cluster.topology.history
         is_stuck = history is not None and decode_cursor(cursor).epoch < history.previous_since
         is_expected = is_gone or is_stuck or table in self.may_end
         require(is_expected, UNANNOUNCED, f"the stream of {table} ended: {error}")
@@ -105,6 +112,9 @@ class Properties:
             for topology in (committed, self._cluster.topology)
         )
         require(found == wanted, NOT_REPAIRED, f"the members are {found}, not {wanted}")
+
+    def _has_new_disk(self) -> bool:
+        return any(not self._cluster.machines[name].is_dead for name in self._emptied)
 
     def _check_copy(self, node: str, partition: int, epoch: int) -> None:
         """A copy stays valid while every epoch gives the node that partition, for the same N."""

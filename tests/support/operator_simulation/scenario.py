@@ -171,10 +171,15 @@ class OperatorScenario:
             self.simulation.world.at(away_ms, machine.start)
 
     async def _destroy(self) -> None:
-        if sum(self._cluster.machines[at.name].is_dead for at in self._cluster.config.nodes) < 2:
+        """Destroy a disk. The node may return on an empty one."""
+        if self._properties.destroyed < 2:
+            returns = self._rng.random() < 0.3
             for machine in self._choose_victim(loses_disk=True):
                 machine.kill()  # No rule can allow for a death that nobody has noticed yet.
                 machine.die()
+                if returns:
+                    machine.is_dead = False
+                    self.simulation.world.at(300, machine.start)
 
     def _choose_victim(self, *, loses_disk: bool) -> list:
         """Return the workers of one node."""

@@ -275,7 +275,8 @@ def force(
 
     A membership change in progress keeps copying from the surviving members if it can. A lost
     node that was joining is taken out of the change. If you name no member, the change ends at
-    once, but never if that would discard data on a reachable node. The output says what happens.
+    once. If that would discard data on a reachable node, the command instead gives up the
+    unreachable nodes that join or leave, or is refused. The output says what happens.
     """
     run(context, lambda db: member_change.force(db, lost or [], yes))
 

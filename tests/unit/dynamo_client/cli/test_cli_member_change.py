@@ -21,7 +21,8 @@ async def test_unreachable_joining_node_is_reported(capsys: pytest.CaptureFixtur
         new_member = ("n4", "n4", "", 1.0, "127.0.0.1", port)
         decided = await commit(db, "join", new_member, None, False)
         assert (decided.status, decided.notes[0]) == (DONE, absent)
-        assert "`dynamo transfers --wait`" in decided.notes[1]
+        assert "blocked until n4 can be reached" in decided.notes[1]
+        assert "`dynamo transfers --wait`" in decided.notes[2]
         assert absent in (await transfers(db, False)).lines
 
         waiting = asyncio.create_task(transfers(db, True))
