@@ -134,7 +134,7 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     steps = {"Start": stopped, "Repair the disk of": stalled}.items()
     remedy = " ".join(f"{step} {', '.join(group_by_node(at))}." for step, at in steps if at)
     if not cluster.regions:
-        remedy += _describe_replacement(cluster, stopped)
+        remedy += _describe_replacement(cluster, stopped, voteless)
     stuck = _list_deadlocked(cluster)
     deadlock = Obstacle(stuck, _describe_forcing(cluster, stuck), READS | STRONG, is_partial=True)
     if stuck:
@@ -154,9 +154,9 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
             consent.remedy,
         )
     yield from check_tables(cluster, [Obstacle(down, remedy), deadlock, consent, abstaining])
-    if down and cluster.blocks_changes(down):
+    if down and cluster.blocks_changes([*down, *voteless]):
         voters = cluster.list_voters()
-        up = f"{len(set(voters).difference(down))} of {len(voters)} members with a vote are up"
+        up = f"{len(set(voters).difference(down, voteless))} of {len(voters)} members with a vote are up"
         up += ", not enough in a majority of the regions" if cluster.regions else ""
         yield Finding("critical", f"Only {up}: ring and table changes fail", remedy)
 
@@ -178,14 +178,14 @@ def _describe_forcing(cluster: ClusterReport, members: list[str]) -> str:
     return f"Run {command}."
 
 
-def _describe_replacement(cluster: ClusterReport, stopped: list[str]) -> str:
+def _describe_replacement(cluster: ClusterReport, stopped: list[str], voteless: list[str]) -> str:
     """Return the steps that remain if the stopped members cannot be started."""
     target = cluster.rings.target or cluster.rings.ring
     staying = [name for name in group_by_node(stopped) if name in target.names]
     steps = []
-    if stopped and cluster.blocks_changes(stopped):
+    if stopped and cluster.blocks_changes([*stopped, *voteless]):
         # Giving up a joining node would take it out of the change.
-        owners = [name for name in stopped if name in cluster.rings.ring.names]
+        owners = [name for name in (*stopped, *voteless) if name in cluster.rings.ring.names]
         steps.append(f"run `dynamo member force {' '.join(group_by_node(owners))}`")
     if staying:
         commands = ", ".join(map(format_replacement, staying))

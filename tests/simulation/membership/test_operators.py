@@ -13,10 +13,10 @@ from dynamo_client.cli import force_preview, member_plan
 pytestmark = pytest.mark.slow
 
 BUGS = {
-    "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 0),
-    "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 0),
-    "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 0),
-    "the plan omits streams": (member_plan, "name_endangered", lambda *_: [], UNANNOUNCED, 0),
+    "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 14),
+    "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 81),
+    "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 1),
+    "the plan omits streams": (member_plan, "name_endangered", lambda *_: [], UNANNOUNCED, 101),
     "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 0),
     "doctor advises a cancel": (
         availability,
@@ -30,7 +30,7 @@ BUGS = {
 
 
 @pytest.mark.rotating(3)
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(10), 146, 184, 302])
 def test_any_commands_keep_the_properties(seed):
     OperatorScenario(seed).run()
 

@@ -31,6 +31,7 @@ from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo_client import CursorTooOld, Database, Unavailable, connect
+from dynamo_client.cli import member_change
 from operator_simulation.commands import Operator
 from operator_simulation.properties import UNANNOUNCED, Properties, require
 
@@ -51,6 +52,7 @@ SHORTER_WAITS = (
     (change, "LEAVER_TIMEOUT_MS", 2000.0),
     (change, "CONSUMER_PAUSE_MS", 1500.0),
     (manager, "CONSUMER_PAUSE_MS", 1500.0),
+    (member_change, "SHRINK_TIMEOUT_MS", 1000),
 )
 STEPS, DOCTOR_ROUNDS, SETTLE_MS = 8, 8, 6000
 SCAN_MS = 500
