@@ -156,7 +156,8 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
     yield from check_tables(cluster, [Obstacle(down, remedy), deadlock, consent, abstaining])
     if down and cluster.blocks_changes([*down, *voteless]):
         voters = cluster.list_voters()
-        up = f"{len(set(voters).difference(down, voteless))} of {len(voters)} members with a vote are up"
+        voting = set(voters).difference(down, voteless)
+        up = f"{len(voting)} of {len(voters)} members with a vote are up"
         up += ", not enough in a majority of the regions" if cluster.regions else ""
         yield Finding("critical", f"Only {up}: ring and table changes fail", remedy)
 
