@@ -50,6 +50,11 @@ class OrderServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.GetOrderRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
                 _registered_method=True)
+        self.BatchGetOrders = channel.unary_unary(
+                '/shop.v1.OrderService/BatchGetOrders',
+                request_serializer=dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersResponse.FromString,
+                _registered_method=True)
         self.ListOrders = channel.unary_unary(
                 '/shop.v1.OrderService/ListOrders',
                 request_serializer=dynamo__protos_dot_shop_dot_order__pb2.ListOrdersRequest.SerializeToString,
@@ -167,6 +172,13 @@ class OrderServiceServicer(object):
 
     def GetOrder(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BatchGetOrders(self, request, context):
+        """Up to 100 orders. Unknown ids are left out.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -338,6 +350,11 @@ def add_OrderServiceServicer_to_server(servicer, server):
                     servicer.GetOrder,
                     request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.GetOrderRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_order__pb2.Order.SerializeToString,
+            ),
+            'BatchGetOrders': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchGetOrders,
+                    request_deserializer=dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersResponse.SerializeToString,
             ),
             'ListOrders': grpc.unary_unary_rpc_method_handler(
                     servicer.ListOrders,
@@ -516,6 +533,33 @@ class OrderService(object):
             '/shop.v1.OrderService/GetOrder',
             dynamo__protos_dot_shop_dot_order__pb2.GetOrderRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_order__pb2.Order.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchGetOrders(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.OrderService/BatchGetOrders',
+            dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_order__pb2.BatchGetOrdersResponse.FromString,
             options,
             channel_credentials,
             insecure,

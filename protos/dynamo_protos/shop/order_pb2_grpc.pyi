@@ -39,6 +39,8 @@ class OrderServiceStub:
     PrepareOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.ConfirmOrderRequest, _order_pb2.PrepareOrderResponse]
     """Optional. Indexes an order, so that its ConfirmOrder is faster. It is listed only after that."""
     GetOrder: _grpc.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Order]
+    BatchGetOrders: _grpc.UnaryUnaryMultiCallable[_order_pb2.BatchGetOrdersRequest, _order_pb2.BatchGetOrdersResponse]
+    """Up to 100 orders. Unknown ids are left out."""
     ListOrders: _grpc.UnaryUnaryMultiCallable[_order_pb2.ListOrdersRequest, _order_pb2.ListOrdersResponse]
     """Lists a user's orders, newest first. Orders appear as soon as they are confirmed."""
     SearchOrders: _grpc.UnaryUnaryMultiCallable[_order_pb2.SearchOrdersRequest, _order_pb2.SearchOrdersResponse]
@@ -118,6 +120,8 @@ class OrderServiceAsyncStub(OrderServiceStub):
     PrepareOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.ConfirmOrderRequest, _order_pb2.PrepareOrderResponse]  # type: ignore[assignment]
     """Optional. Indexes an order, so that its ConfirmOrder is faster. It is listed only after that."""
     GetOrder: _aio.UnaryUnaryMultiCallable[_order_pb2.GetOrderRequest, _order_pb2.Order]  # type: ignore[assignment]
+    BatchGetOrders: _aio.UnaryUnaryMultiCallable[_order_pb2.BatchGetOrdersRequest, _order_pb2.BatchGetOrdersResponse]  # type: ignore[assignment]
+    """Up to 100 orders. Unknown ids are left out."""
     ListOrders: _aio.UnaryUnaryMultiCallable[_order_pb2.ListOrdersRequest, _order_pb2.ListOrdersResponse]  # type: ignore[assignment]
     """Lists a user's orders, newest first. Orders appear as soon as they are confirmed."""
     SearchOrders: _aio.UnaryUnaryMultiCallable[_order_pb2.SearchOrdersRequest, _order_pb2.SearchOrdersResponse]  # type: ignore[assignment]
@@ -212,6 +216,14 @@ class OrderServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _order_pb2.GetOrderRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_order_pb2.Order, _abc.Awaitable[_order_pb2.Order]]: ...
+
+    @_abc_1.abstractmethod
+    def BatchGetOrders(
+        self,
+        request: _order_pb2.BatchGetOrdersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_order_pb2.BatchGetOrdersResponse, _abc.Awaitable[_order_pb2.BatchGetOrdersResponse]]:
+        """Up to 100 orders. Unknown ids are left out."""
 
     @_abc_1.abstractmethod
     def ListOrders(

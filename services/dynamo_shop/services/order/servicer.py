@@ -65,6 +65,8 @@ from dynamo_shop.util.deadline import Deadline
 USER_INDEX = TableSpec("shop_order_of_user", "lww", must_survive_region=True)
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
+RESPONSE_BYTES_MAX = 3 << 20
+"""Of a batch of orders, which must fit into one gRPC message."""
 TIMER_POLL_S, TIMER_TIMEOUT_MS = 5.0, 10_000
 ERASURE_CONCURRENCY = 8
 
@@ -112,6 +114,23 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
     ) -> order_pb2.Order:
         check_id("order_id", request.order_id)
         return await self._orders.load(request.order_id, Deadline(timeout_ms))
+
+    @read_rpc
+    async def BatchGetOrders(
+        self, request: order_pb2.BatchGetOrdersRequest, timeout_ms: float
+    ) -> order_pb2.BatchGetOrdersResponse:
+        if len(ids := request.order_ids) > PAGE_MAX:
+            raise LimitExceeded(f"pass at most {PAGE_MAX} order_ids, got {len(ids)}")
+        for id in ids:
+            check_id("order_ids", id)
+        response, size = order_pb2.BatchGetOrdersResponse(), 0
+        for order in filter(None, await self._orders.find_all(ids, Deadline(timeout_ms))):
+            if size < RESPONSE_BYTES_MAX:
+                response.orders.append(order)
+                size += order.ByteSize()
+            else:
+                response.unread.append(order.order_id)
+        return response
 
     @poll_rpc
     async def WatchOrder(

@@ -23,7 +23,13 @@ from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.services.review.logic import Review, VariantSummary, summarize_variant
+from dynamo_shop.services.review.logic import (
+    PageQuery,
+    Review,
+    VariantSummary,
+    plan_page,
+    summarize_variant,
+)
 from dynamo_shop.services.review.reader import (
     CACHE_TTL_S,
     CACHED_PRODUCTS_MAX,
@@ -35,7 +41,7 @@ from dynamo_shop.services.review.reader import (
 from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
-from dynamo_shop.util.concurrency import for_each, run_together
+from dynamo_shop.util.concurrency import await_both, for_each, run_together
 from dynamo_shop.util.deadline import Deadline
 
 CONCURRENCY, TIMEOUT_MS, WAIT_MS, PAUSE_S, TIMER_POLL_S = 8, 10_000, 20_000, 2.0, 5.0
@@ -64,22 +70,28 @@ class GroupSummaries:
         self._pages = Cache[tuple[str, ...], dict[str, GroupSummary]](
             CACHED_PRODUCTS_MAX, CACHE_TTL_S
         )
-        self._newest = Cache[str, list[Review]](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
+        self._listed = Cache[tuple[str, PageQuery], list[Review]](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
 
     async def read(self, ids: Sequence[str], deadline: Deadline) -> dict[str, GroupSummary]:
         """Return the summary of each product's group. Products without one are left out."""
         return await self._pages.get(tuple(ids), partial(self._load, ids, deadline))
 
-    async def list_newest(self, id: str, group: GroupSummary, deadline: Deadline) -> list[Review]:
-        """Return the reviews of a product's group. It may end after NEWEST visible ones."""
-        named = [
-            Review(product_id, user_id, 0, "", "", "", written_ms=written_ms)
-            for product_id, variant in group.items()
-            for written_ms, user_id in variant.newest
-        ]
-        named.sort(key=lambda each: each.position, reverse=True)
-        keys = [(each.product_id, each.user_id) for each in named[:NEWEST]]
-        return await self._newest.get(id, partial(self._reader.read_named, keys, deadline))
+    async def list_page(
+        self, id: str, group: GroupSummary, page: PageQuery, deadline: Deadline
+    ) -> list[Review]:
+        """Return a page of the reviews of a product's group."""
+
+        async def load() -> list[Review]:
+            named, whole = plan_page(group, page, NEWEST)
+            keys = [(each.product_id, each.user_id) for each in named]
+            found, others = await await_both(
+                self._reader.read_batch(keys, deadline), self._reader.list_together(whole, deadline)
+            )
+            if [each.position for each in page.select(found)] != [each.position for each in named]:
+                return page.select(await self._reader.list_together(group, deadline))  # outdated
+            return page.select([*found, *others])
+
+        return await self._listed.get((id, page), load)
 
     async def list_ids(self, group_id: str, deadline: Deadline) -> list[str]:
         request, ids = (
@@ -176,7 +188,7 @@ class GroupSummaries:
                 item = conflict.item
             finally:
                 self._pages.clear()
-                self._newest.clear()
+                self._listed.clear()
 
     async def _count_stored_reviews(self) -> None:
         """Count the reviews of earlier releases, once."""

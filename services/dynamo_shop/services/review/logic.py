@@ -1,7 +1,7 @@
 """Review validation, encoding and aggregation."""
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from operator import mul
 from typing import Any, NamedTuple
 
@@ -61,6 +61,25 @@ class VariantSummary(NamedTuple):
     histogram: list[int]
     newest: list[tuple[int, str]]
     """The time and user of its newest visible reviews."""
+    hidden: Sequence[tuple[int, str]] = ()
+    """The same of its newest hidden ones."""
+
+
+class PageQuery(NamedTuple):
+    """The first `size` reviews after a position."""
+
+    after: tuple[int, str] | None
+    size: int
+    include_hidden: bool
+
+    def select(self, reviews: Iterable[Review]) -> list[Review]:
+        rest = (
+            each
+            for each in reviews
+            if (self.include_hidden or not each.hidden)
+            and (self.after is None or each.position < self.after)
+        )
+        return sorted(rest, key=lambda each: each.position, reverse=True)[: self.size]
 
 
 def sort_reviews(stored: Iterable[Review]) -> list[Review]:
@@ -70,10 +89,33 @@ def sort_reviews(stored: Iterable[Review]) -> list[Review]:
 
 
 def summarize_variant(stored: Iterable[Review], newest: int) -> VariantSummary:
-    visible = [each for each in sort_reviews(stored) if not each.hidden]
+    reviews = sort_reviews(stored)
+    visible = [each for each in reviews if not each.hidden]
     stars = [each.stars for each in visible]
     named = [(each.written_ms, each.user_id) for each in visible[:newest]]
-    return VariantSummary([*map(stars.count, STARS)], named)
+    hidden = [(each.written_ms, each.user_id) for each in reviews if each.hidden]
+    return VariantSummary([*map(stars.count, STARS)], named, hidden[:newest])
+
+
+def plan_page(
+    group: Mapping[str, VariantSummary], page: PageQuery, newest: int
+) -> tuple[list[Review], set[str]]:
+    """Return the reviews to read by key, without their content, and the variants to read whole.
+
+    A variant is read whole only if all `newest` reviews that it names precede the page's end.
+    """
+    lists = [
+        [Review(id, user_id, 0, "", "", "", hidden=hidden, written_ms=ms) for ms, user_id in names]
+        for id, variant in group.items()
+        for hidden, names in ((False, variant.newest), (True, variant.hidden))
+        if page.include_hidden or not hidden
+    ]
+    named = page.select(review for each in lists for review in each)
+    end = named[-1].position if len(named) == page.size else (0, "")
+    whole = {
+        each[0].product_id for each in lists if len(each) >= newest and each[-1].position > end
+    }
+    return [each for each in named if each.product_id not in whole], whole
 
 
 def parse_review(proto: review_pb2.Review) -> Review:

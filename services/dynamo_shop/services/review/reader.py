@@ -16,7 +16,13 @@ from typing import Any, NamedTuple
 from dynamo_client import DynamoError
 from dynamo_shop.runtime.calls import TIMEOUT_MS_MAX
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.services.review.logic import Review, from_value, sort_reviews, summarize_variant
+from dynamo_shop.services.review.logic import (
+    PageQuery,
+    Review,
+    from_value,
+    sort_reviews,
+    summarize_variant,
+)
 from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.cache import Cache
@@ -80,19 +86,19 @@ class ReviewReader:
         user_ids = (await self.summarize(product_id, deadline)).newest
 
         async def load() -> list[Review]:
-            return await self.read_named([(product_id, id) for id in user_ids], deadline)
+            found = await self.read_batch([(product_id, id) for id in user_ids], deadline)
+            if sum(not each.hidden for each in found) < len(user_ids):  # another process's change
+                return await self.list_all(product_id, deadline)
+            return found
 
         return await self._newest.get(product_id, load)
 
-    async def read_named(self, keys: Sequence[tuple[str, str]], deadline: Deadline) -> list[Review]:
-        """Return the reviews that a summary names by product and user, or more if one has gone."""
+    async def read_batch(self, keys: Sequence[tuple[str, str]], deadline: Deadline) -> list[Review]:
+        """Like `list_all`, for the reviews of these products and users."""
         if not keys:
             return []
         items = require_success(await self._table.batch_get(keys, timeout_ms=deadline.left_ms()))
-        found = [from_value(item.value) for item in items if item.found]
-        if sum(not each.hidden for each in found) < len(keys):  # changed by another process
-            return await self.list_together({product_id for product_id, _ in keys}, deadline)
-        return sort_reviews(found)
+        return sort_reviews(from_value(item.value) for item in items if item.found)
 
     async def list_together(self, ids: Collection[str], deadline: Deadline) -> list[Review]:
         """Like `list_all`, for several products."""
@@ -113,7 +119,9 @@ class ReviewReader:
         stored: Any = item.get(0)
         if isinstance(stored, list):
             return Summary(*stored)
-        summary = _count(await self.query(product_id, deadline))
+        reviews = await self.query(product_id, deadline)
+        self._newest.put(product_id, PageQuery(None, NEWEST, False).select(sort_reviews(reviews)))
+        summary = _count(reviews)
         if stored <= now_ms:
             with suppress(DynamoError):  # a review has changed, or the next reader stores it
                 await self._table.put(
@@ -134,7 +142,7 @@ class ReviewReader:
 
 
 def _count(stored: list[Review]) -> Summary:
-    histogram, newest = summarize_variant(stored, NEWEST)
+    histogram, newest, _ = summarize_variant(stored, NEWEST)
     return Summary(histogram, [user_id for _, user_id in newest])
 
 

@@ -33,6 +33,7 @@ from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.services.review.groups import GroupSummaries, GroupSummary
 from dynamo_shop.services.review.logic import (
     STARS,
+    PageQuery,
     as_value,
     build_rating,
     from_value,
@@ -130,22 +131,16 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
     ) -> review_pb2.ListProductReviewsResponse:
         check_id("product_id", request.product_id)
         limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
-        after = _parse_token(request.page_token)
+        page = PageQuery(_parse_token(request.page_token), limit + 1, request.include_hidden)
         id, deadline, reader = request.product_id, Deadline(timeout_ms), self._reader
         group = (await self._groups.read([id], deadline)).get(id) if request.with_variants else None
         histogram = await self._count_stars(id, group, deadline)
-        if after or request.include_hidden or limit >= NEWEST:
-            reviews = await reader.list_together([id] if group is None else group, deadline)
-        elif group is None:
-            reviews = await reader.list_newest(id, deadline)
+        if group is not None:
+            rest = await self._groups.list_page(id, group, page, deadline)
+        elif page.after or page.include_hidden or page.size > NEWEST:
+            rest = page.select(await reader.list_all(id, deadline))
         else:
-            reviews = await self._groups.list_newest(id, group, deadline)
-        rest = [
-            review
-            for review in reviews
-            if (request.include_hidden or not review.hidden)
-            and (after is None or review.position < after)
-        ]
+            rest = page.select(await reader.list_newest(id, deadline))
         return review_pb2.ListProductReviewsResponse(
             reviews=map(to_proto, rest[:limit]),
             next_page_token="{}-{}".format(*rest[limit - 1].position) if rest[limit:] else "",

@@ -36,12 +36,13 @@ from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.warehouse.jobs import advance_job, is_open, plan_work
+from dynamo_shop.store.batches import read_strong_batch
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.store.paging import query_matching
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
-from dynamo_shop.util.concurrency import for_each
+from dynamo_shop.util.concurrency import for_each, split_batches
 from dynamo_shop.util.deadline import Deadline
 
 JOBS = TableSpec("shop_pick_job", "strong")
@@ -55,7 +56,7 @@ CREATION_MS = 120_000
 TIMER_TIMEOUT_MS = 10_000
 LISTED_CACHE_SIZE, LISTED_CACHE_TTL_S = 10_000, 86_400
 """Jobs that this process has indexed. Lowering either repeats those writes."""
-COUNT_CONCURRENCY = 32
+COUNT_CONCURRENCY, ORDER_BATCH_SIZE = 32, 100
 _OPEN = "open"
 
 
@@ -161,24 +162,39 @@ class JobBoard:
                 each for each in lines if not product_ids or each.product_id in product_ids
             )
 
-        async def add(job_id: str) -> None:
-            job = await self.find(job_id, deadline)
-            if job and not (is_open(job) and count(job)):
-                return
-            with ignore_reasons(*NO_ORDER):
-                request = order_pb2.GetOrderRequest(order_id=job_id)
-                order = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
-                if is_shipped(order) or (job is None and is_cancelled(order)):
-                    return
-                job = job or PickJob(picks=[Pick(lines=lines_of(order))])
-                drop_refunded_units(order, job.picks)
-            units.update(count(job or PickJob()))
-
         ids = dict.fromkeys(await self._list_open_purchases(deadline))
         async for entry in self._open.query(_OPEN, timeout_ms=deadline.left_ms()):
             ids[entry.sort_key.decode().partition("/")[2]] = None
-        await for_each(list(ids), add, COUNT_CONCURRENCY)
+        items = await read_strong_batch(self._jobs, list(ids), deadline)
+        jobs = {id: decode_message(PickJob, item.value) for id, item in items.items() if item.found}
+        waiting = [id for id in ids if id not in jobs or (is_open(jobs[id]) and count(jobs[id]))]
+        orders = await self._find_orders(waiting, deadline)
+        for id in waiting:
+            job = jobs.get(id)
+            if order := orders.get(id):
+                if is_shipped(order) or (job is None and is_cancelled(order)):
+                    continue
+                job = job or PickJob(picks=[Pick(lines=lines_of(order))])
+                drop_refunded_units(order, job.picks)
+            units.update(count(job or PickJob()))
         return dict(units)
+
+    async def _find_orders(self, ids: list[str], deadline: Deadline) -> dict[str, order_pb2.Order]:
+        orders: dict[str, order_pb2.Order] = {}
+
+        async def add(id: str) -> None:
+            with ignore_reasons(*NO_ORDER):
+                request = order_pb2.GetOrderRequest(order_id=id)
+                orders[id] = await call_peer(self._orders.GetOrder, request, deadline.left_ms())
+
+        for batch in split_batches(ids, ORDER_BATCH_SIZE):
+            found = order_pb2.BatchGetOrdersResponse(unread=batch)
+            with ignore_reasons(*NO_ORDER):  # an earlier release lacks this call
+                request = order_pb2.BatchGetOrdersRequest(order_ids=batch)
+                found = await call_peer(self._orders.BatchGetOrders, request, deadline.left_ms())
+            orders.update((each.order_id, each) for each in found.orders)
+            await for_each(found.unread, add, COUNT_CONCURRENCY)
+        return orders
 
     async def _list_open_purchases(self, deadline: Deadline) -> list[str]:
         """An order has no job before its capture, or if it was on hold then."""

@@ -207,3 +207,25 @@ async def test_an_erased_reviewer_leaves_the_summary_of_the_group(shop: Any) -> 
     assert "ann" in repr(shop.tables.dump()["shop_review"][b"group cups", b""])
     await shop.reviews.EraseUserData(privacy_pb2.UserDataRequest(user_id="ann"))
     assert "ann" not in repr(shop.tables.dump())
+
+
+@pytest.mark.parametrize("include_hidden", [False, True])
+@pytest.mark.parametrize("size", [1, 3, 8])
+def test_a_groups_pages_need_only_the_planned_reads(include_hidden: bool, size: int) -> None:
+    rng, newest = Random(size), 3
+    stored = [
+        logic.Review(rng.choice("aaaabbcdef"), f"u{n}", 3, "", "", "", False, n % 4 == 0, n // 2)
+        for n in range(60)
+    ]
+    group = {
+        id: logic.summarize_variant((each for each in stored if each.product_id == id), newest)
+        for id in "abcdef"
+    }
+    listed = [each for each in logic.sort_reviews(stored) if include_hidden or not each.hidden]
+    for at, after in enumerate([None, *(each.position for each in listed)]):
+        query = logic.PageQuery(after, size, include_hidden)
+        named, whole = logic.plan_page(group, query, newest)
+        users = {each.user_id for each in named}
+        read = (each for each in stored if each.user_id in users or each.product_id in whole)
+        assert query.select(read) == listed[at : at + size]
+        assert len(whole) <= (at + size - 1) // newest
