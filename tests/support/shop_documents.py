@@ -22,7 +22,7 @@ from dynamo.records.record import (
     siblings,
 )
 from dynamo_client import MSGPACK, Item
-from dynamo_client.documents import Map, plain
+from dynamo_client.documents import Map, plain, plain_item
 
 WINDOW = RetryWindow(64, 10_000)
 _SIDES = count(1)
@@ -54,6 +54,12 @@ class MemoryDocuments:
     def map(self, key: str | bytes, *, r: int = 2, w: int = 2, timeout_ms: float) -> Map:
         self.timeouts.append(timeout_ms)
         return Map(_Document(self, key.encode() if isinstance(key, str) else key))
+
+    async def batch_get(self, keys: Sequence[str], *, timeout_ms: float) -> list[Item]:
+        self.timeouts.append(timeout_ms)
+        await self.store.read(self.name)
+        records = (self.read_record(key.encode()) for key in keys)
+        return [plain_item(Item(siblings(each), b""), MSGPACK) for each in records]
 
     def sync_from(self, other: "MemoryDocuments") -> None:
         for key, record in other.records.items():

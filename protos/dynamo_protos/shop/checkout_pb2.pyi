@@ -61,6 +61,7 @@ class CreateQuoteRequest(_message.Message):
     MEMBER_FIELD_NUMBER: _builtins.int
     VERIFY_ADDRESS_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
+    IGNORE_STOCK_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     currency_code: _builtins.str
     user_id: _builtins.str
@@ -70,6 +71,8 @@ class CreateQuoteRequest(_message.Message):
     """Whether the customer is entitled to members' shipping rates."""
     verify_address: _builtins.bool
     """Check and normalize the parts of the address that are given, even if it has no name."""
+    ignore_stock: _builtins.bool
+    """Leave `short_product_ids` empty, for a caller that has read the stock itself."""
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
@@ -90,10 +93,11 @@ class CreateQuoteRequest(_message.Message):
         member: _builtins.bool = ...,
         verify_address: _builtins.bool = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
+        ignore_stock: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cart_id", b"cart_id", "currency_code", b"currency_code", "lines", b"lines", "member", b"member", "promotion_codes", b"promotion_codes", "shipping_option", b"shipping_option", "user_id", b"user_id", "verify_address", b"verify_address"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cart_id", b"cart_id", "currency_code", b"currency_code", "ignore_stock", b"ignore_stock", "lines", b"lines", "member", b"member", "promotion_codes", b"promotion_codes", "shipping_option", b"shipping_option", "user_id", b"user_id", "verify_address", b"verify_address"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

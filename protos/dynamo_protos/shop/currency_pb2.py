@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/currency.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x17\n\x15ListCurrenciesRequest\"\xd3\x01\n\x16ListCurrenciesResponse\x12\x16\n\x0e\x63urrency_codes\x18\x01 \x03(\t\x12\x1a\n\x12shop_currency_code\x18\x02 \x01(\t\x12\x1d\n\x15paused_currency_codes\x18\x03 \x03(\t\x12\x1c\n\x14known_currency_codes\x18\x04 \x03(\t\x12\x1c\n\x14stale_currency_codes\x18\x05 \x03(\t\x12\x19\n\x11uses_sample_rates\x18\x06 \x01(\x08\x12\x0f\n\x07version\x18\x07 \x01(\x03\"\\\n\x0e\x43onvertRequest\x12\x1e\n\x06\x61mount\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10to_currency_code\x18\x02 \x01(\t\x12\x10\n\x08\x65stimate\x18\x03 \x01(\x08\"\x1c\n\x1aGetCurrencySettingsRequest\"\xb1\x01\n\x10\x43urrencySettings\x12\x1a\n\x12shop_currency_code\x18\x01 \x01(\t\x12\x1e\n\x16offered_currency_codes\x18\x02 \x03(\t\x12$\n\x05rates\x18\x03 \x03(\x0b\x32\x15.shop.v1.ExchangeRate\x12\x19\n\x11max_rate_age_days\x18\x04 \x01(\x05\x12\x14\n\x07version\x18\x05 \x01(\x03H\x00\x88\x01\x01\x42\n\n\x08_version\"A\n\x0c\x45xchangeRate\x12\x15\n\rcurrency_code\x18\x01 \x01(\t\x12\x0c\n\x04rate\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61te\x18\x03 \x01(\t\"%\n\x15ImportEcbRatesRequest\x12\x0c\n\x04\x66ile\x18\x01 \x01(\x0c\x32\x89\x03\n\x0f\x43urrencyService\x12Q\n\x0eListCurrencies\x12\x1e.shop.v1.ListCurrenciesRequest\x1a\x1f.shop.v1.ListCurrenciesResponse\x12\x32\n\x07\x43onvert\x12\x17.shop.v1.ConvertRequest\x1a\x0e.shop.v1.Money\x12U\n\x13GetCurrencySettings\x12#.shop.v1.GetCurrencySettingsRequest\x1a\x19.shop.v1.CurrencySettings\x12K\n\x13PutCurrencySettings\x12\x19.shop.v1.CurrencySettings\x1a\x19.shop.v1.CurrencySettings\x12K\n\x0eImportEcbRates\x12\x1e.shop.v1.ImportEcbRatesRequest\x1a\x19.shop.v1.CurrencySettingsB%\n\x07shop.v1B\x08\x43urrencyZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/currency.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x17\n\x15ListCurrenciesRequest\"\xd3\x01\n\x16ListCurrenciesResponse\x12\x16\n\x0e\x63urrency_codes\x18\x01 \x03(\t\x12\x1a\n\x12shop_currency_code\x18\x02 \x01(\t\x12\x1d\n\x15paused_currency_codes\x18\x03 \x03(\t\x12\x1c\n\x14known_currency_codes\x18\x04 \x03(\t\x12\x1c\n\x14stale_currency_codes\x18\x05 \x03(\t\x12\x19\n\x11uses_sample_rates\x18\x06 \x01(\x08\x12\x0f\n\x07version\x18\x07 \x01(\x03\"\\\n\x0e\x43onvertRequest\x12\x1e\n\x06\x61mount\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10to_currency_code\x18\x02 \x01(\t\x12\x10\n\x08\x65stimate\x18\x03 \x01(\x08\"2\n\x1aGetCurrencySettingsRequest\x12\x14\n\x0c\x61llow_cached\x18\x01 \x01(\x08\"\xb1\x01\n\x10\x43urrencySettings\x12\x1a\n\x12shop_currency_code\x18\x01 \x01(\t\x12\x1e\n\x16offered_currency_codes\x18\x02 \x03(\t\x12$\n\x05rates\x18\x03 \x03(\x0b\x32\x15.shop.v1.ExchangeRate\x12\x19\n\x11max_rate_age_days\x18\x04 \x01(\x05\x12\x14\n\x07version\x18\x05 \x01(\x03H\x00\x88\x01\x01\x42\n\n\x08_version\"A\n\x0c\x45xchangeRate\x12\x15\n\rcurrency_code\x18\x01 \x01(\t\x12\x0c\n\x04rate\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61te\x18\x03 \x01(\t\"%\n\x15ImportEcbRatesRequest\x12\x0c\n\x04\x66ile\x18\x01 \x01(\x0c\x32\x89\x03\n\x0f\x43urrencyService\x12Q\n\x0eListCurrencies\x12\x1e.shop.v1.ListCurrenciesRequest\x1a\x1f.shop.v1.ListCurrenciesResponse\x12\x32\n\x07\x43onvert\x12\x17.shop.v1.ConvertRequest\x1a\x0e.shop.v1.Money\x12U\n\x13GetCurrencySettings\x12#.shop.v1.GetCurrencySettingsRequest\x1a\x19.shop.v1.CurrencySettings\x12K\n\x13PutCurrencySettings\x12\x19.shop.v1.CurrencySettings\x1a\x19.shop.v1.CurrencySettings\x12K\n\x0eImportEcbRates\x12\x1e.shop.v1.ImportEcbRatesRequest\x1a\x19.shop.v1.CurrencySettingsB%\n\x07shop.v1B\x08\x43urrencyZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,13 +40,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CONVERTREQUEST']._serialized_start=318
   _globals['_CONVERTREQUEST']._serialized_end=410
   _globals['_GETCURRENCYSETTINGSREQUEST']._serialized_start=412
-  _globals['_GETCURRENCYSETTINGSREQUEST']._serialized_end=440
-  _globals['_CURRENCYSETTINGS']._serialized_start=443
-  _globals['_CURRENCYSETTINGS']._serialized_end=620
-  _globals['_EXCHANGERATE']._serialized_start=622
-  _globals['_EXCHANGERATE']._serialized_end=687
-  _globals['_IMPORTECBRATESREQUEST']._serialized_start=689
-  _globals['_IMPORTECBRATESREQUEST']._serialized_end=726
-  _globals['_CURRENCYSERVICE']._serialized_start=729
-  _globals['_CURRENCYSERVICE']._serialized_end=1122
+  _globals['_GETCURRENCYSETTINGSREQUEST']._serialized_end=462
+  _globals['_CURRENCYSETTINGS']._serialized_start=465
+  _globals['_CURRENCYSETTINGS']._serialized_end=642
+  _globals['_EXCHANGERATE']._serialized_start=644
+  _globals['_EXCHANGERATE']._serialized_end=709
+  _globals['_IMPORTECBRATESREQUEST']._serialized_start=711
+  _globals['_IMPORTECBRATESREQUEST']._serialized_end=748
+  _globals['_CURRENCYSERVICE']._serialized_start=751
+  _globals['_CURRENCYSERVICE']._serialized_end=1144
 # @@protoc_insertion_point(module_scope)

@@ -116,12 +116,17 @@ Global___ConvertRequest: _TypeAlias = ConvertRequest  # noqa: Y015
 class GetCurrencySettingsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    ALLOW_CACHED_FIELD_NUMBER: _builtins.int
+    allow_cached: _builtins.bool
+    """For LoadCurrencySettings: accept what was read with the shop's profile a moment ago."""
     def __init__(
         self,
+        *,
+        allow_cached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_cached", b"allow_cached"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

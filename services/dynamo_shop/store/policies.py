@@ -4,18 +4,17 @@ Each is one protobuf message in a strong table. A process uses its parsed copy f
 for longer only while the store does not answer.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from dynamo_client import DynamoError, StrongTable, Unavailable
-from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded, ShopError
+from dynamo_client import DynamoError, StrongItem, StrongTable, Unavailable
+from dynamo_shop.domain.errors import FailedPrecondition, LimitExceeded
 from dynamo_shop.domain.ids import hash_message
+from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.util.cache import LastingCopy
-from dynamo_shop.util.concurrency import for_each
 
 MAX_AGE_S = 5.0
 """Raising it delays edits; lowering it adds strong reads."""
@@ -28,23 +27,45 @@ Document = TypeVar("Document", bound=Message)
 Parsed = TypeVar("Parsed")
 
 
+class PolicyTable:
+    """The policies of one table, whose copies are refreshed together by one request."""
+
+    def __init__(self, table: StrongTable) -> None:
+        self.table, self.keys = table, list[str]()
+        self.copy = LastingCopy(self._load, MAX_AGE_S, Unavailable, REFRESH_TIMEOUT_MS)
+
+    async def _load(self, timeout_ms: float) -> dict[str, StrongItem | DynamoError]:
+        """One policy's error does not affect the others. An unavailable one keeps its copy."""
+        results = await self.table.batch_get(self.keys, timeout_ms=timeout_ms)
+        if not any(isinstance(each, StrongItem) for each in results):
+            require_success(results)
+        last = self.copy.last or {}
+        return {
+            key: last.get(key, result) if isinstance(result, Unavailable) else result
+            for key, result in zip(self.keys, results, strict=True)
+        }
+
+
 class Policy(Generic[Document, Parsed]):
     """`default` applies until the first edit. `parse` validates, raising InvalidArgument."""
 
     def __init__(
-        self, table: StrongTable, key: str, default: Document, parse: Callable[[Document], Parsed]
+        self, source: PolicyTable, key: str, default: Document, parse: Callable[[Document], Parsed]
     ) -> None:
-        self._table, self._key, self._default, self._parse = table, key, default, parse
-        self._copy = LastingCopy(self._load, MAX_AGE_S, Unavailable, REFRESH_TIMEOUT_MS)
-
-    @property
-    def is_outdated(self) -> bool:
-        """Whether there is a copy, which `get` would refresh."""
-        return self._copy.last is not None and self._copy.peek() is None
+        self._table, self._copy = source.table, source.copy
+        self._key, self._default, self._parse = key, default, parse
+        self._parsed: tuple[int, Parsed] | None = None
+        source.keys.append(key)
 
     async def get(self, timeout_ms: float) -> Parsed:
         """Return the cached copy. Raises DynamoError only if there has never been one."""
-        return (await self._copy.get(timeout_ms))[1]
+        item = (await self._copy.get(timeout_ms))[self._key]
+        if isinstance(item, DynamoError):
+            self._copy.invalidate()
+            raise item
+        if self._parsed is None or self._parsed[0] != item.version:
+            self._parsed = item.version, self._parse(self._decode(item.get()))
+        return self._parsed[1]
 
     async def read(self, timeout_ms: float) -> Document:
         """Return the stored document, bypassing the cache."""
@@ -83,19 +104,6 @@ class Policy(Generic[Document, Parsed]):
             self._copy.invalidate()
         return self._decode(item.value)
 
-    async def _load(self, timeout_ms: float) -> tuple[int, Parsed]:
-        item, last = await self._table.get(self._key, timeout_ms=timeout_ms), self._copy.last
-        if last is not None and last[0] == item.version:
-            return last
-        return item.version, self._parse(self._decode(item.get()))
-
     def _decode(self, value: Any) -> Document:
         stored = encode_message(self._default) if value is None else value
         return decode_message(type(self._default), stored)
-
-
-async def refresh_together(policies: Sequence[Policy[Any, Any]], timeout_ms: float) -> None:
-    """Refresh outdated copies in one round trip, ahead of a request that uses them in turn."""
-    outdated = [each for each in policies if each.is_outdated]
-    with suppress(DynamoError, ShopError):  # `get` reports it
-        await for_each(outdated, lambda each: each.get(timeout_ms), len(outdated))

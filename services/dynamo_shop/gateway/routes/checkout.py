@@ -135,7 +135,10 @@ def _find_default_address(user: user_pb2.User) -> common_pb2.Address:
     return addresses[user.default_address_id]
 
 
-async def _quote_click(visit: Visit, click: gateway_pb2.OneClickRequest) -> checkout_pb2.Quote:
+async def quote_click(
+    visit: Visit, click: gateway_pb2.OneClickRequest, ignore_stock: bool = False
+) -> checkout_pb2.Quote:
+    """Price the caller's one-click order. Raises HttpError or PeerFailed."""
     user = await visit.call("user.GetUser", user_id=visit.user_id)
     quote: checkout_pb2.Quote = await visit.call(
         "checkout.CreateQuote",
@@ -145,6 +148,7 @@ async def _quote_click(visit: Visit, click: gateway_pb2.OneClickRequest) -> chec
         currency_code=click.currency_code or await _choose_currency(visit, user),
         user_id=user.user_id,
         member=_is_member(visit),
+        ignore_stock=ignore_stock,
     )
     if (quote.total.units or quote.total.nanos) and not user.default_card_token:
         raise _build_no_defaults_error()
@@ -212,7 +216,7 @@ QUOTE_CLICK = Route(
     "use_account",
     "Price a one-click order. Pass the total on as its `expected_total`.",
     accept=("product_id", "quantity", "currency_code"),
-    handler=_quote_click,
+    handler=quote_click,
     request=gateway_pb2.OneClickRequest,
     response=checkout_pb2.Quote,
     lane="checkout",

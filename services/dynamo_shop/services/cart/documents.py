@@ -109,6 +109,19 @@ class CartTable:
         parts, _ = await self._read(key, False, timeout_ms)
         return build_draft(parts)
 
+    async def read_pair(
+        self, key: str, other: str, timeout_ms: float
+    ) -> tuple[CartDraft, CartDraft | None]:
+        """Like `read_quorum`, and in the same request read another cart, or None if that fails."""
+        async with self._isolation.silence.watch(needs_quorum=True):
+            first, second = await self._table.batch_get([key, other], timeout_ms=timeout_ms)
+            if isinstance(first, DynamoError):
+                raise first
+        draft = build_draft(decode_parts(first.get({})))
+        if isinstance(second, DynamoError):
+            return draft, None
+        return draft, build_draft(decode_parts(second.get({})))
+
     async def read_all(self, key: str, replicas: int, timeout_ms: float) -> CartDraft:
         """Read every replica. Raises Unavailable if one is missing."""
         try:

@@ -152,8 +152,15 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         if request.until_ms < 0:
             raise InvalidArgument("until_ms", f"until_ms {request.until_ms} must not be negative")
         deadline = Deadline(timeout_ms)
-        read = self._read_all if request.require_all_replicas else self._table.read_quorum
-        guest = (await read(source, timeout_ms)).cart
+        if request.require_all_replicas:
+            guest = (await self._read_all(source, timeout_ms)).cart
+        elif request.omit_lines:
+            guest = (await self._table.read_quorum(source, timeout_ms)).cart
+        else:
+            other, own = await self._table.read_pair(source, target, timeout_ms)
+            guest = other.cart
+            if own and guest == EMPTY:  # otherwise `own` may precede the merge that emptied it
+                return _to_proto(target, own)
         if request.until_ms:
             guest = guest.until(request.until_ms)
         if request.omit_lines and guest == EMPTY:

@@ -88,6 +88,9 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
                 request.cart_id, *terms, allow_missing_replica=True
             )
         token, expires_ms = issue_token(quote, self._wall_ms())
+        short: list[str] = []
+        if not request.ignore_stock:
+            short = await self._quotes.find_short_products(quote, request.user_id, deadline)
         return checkout_pb2.Quote(
             lines=quote.lines,
             shipping_cost=quote.shipping_cost,
@@ -96,9 +99,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             quote_token=token,
             expires_ms=expires_ms,
             delivery=quote.delivery,
-            short_product_ids=await self._quotes.find_short_products(
-                quote, request.user_id, deadline
-            ),
+            short_product_ids=short,
         )
 
     @write_rpc

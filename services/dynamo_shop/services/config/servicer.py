@@ -6,7 +6,7 @@ currency settings, and a third the shop's profile.
 
 from typing import TypeVar
 
-from dynamo_client import Conflict, StrongItem
+from dynamo_client import Conflict, DynamoError, StrongItem
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, GetCurrencySettingsRequest
 from dynamo_shop.domain.errors import FailedPrecondition
@@ -16,8 +16,12 @@ from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.config.restores import CONFIG, RestoreDetector
 from dynamo_shop.store.messages import decode_message, encode_message
+from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both
 from dynamo_shop.util.deadline import Deadline
+
+SHARED_READ_S = 0.05
+"""How long a read of the profile also serves the currency service. Raising it delays new rates."""
 
 _KEY, _CURRENCIES_KEY, _PROFILE_KEY = "settings", "currencies", "profile"
 
@@ -29,6 +33,7 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
         self.calls, self._flags = host.calls, host.flags
         self._restores = RestoreDetector(host.tables, host.wall_ms)
         self._table = host.tables.strong(CONFIG.name)
+        self._both = Cache[None, dict[str, StrongItem | DynamoError]](1, SHARED_READ_S)
 
     @read_rpc
     async def GetConfig(
@@ -62,6 +67,8 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
     async def LoadCurrencySettings(
         self, request: GetCurrencySettingsRequest, timeout_ms: float
     ) -> CurrencySettings:
+        if request.allow_cached:
+            return _decode(CurrencySettings, (await self._read_both(timeout_ms))[_CURRENCIES_KEY])
         return await self._load(_CURRENCIES_KEY, CurrencySettings, timeout_ms)
 
     @write_rpc
@@ -74,7 +81,8 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
     async def GetShopProfile(
         self, request: config_pb2.GetShopProfileRequest, timeout_ms: float
     ) -> config_pb2.ShopProfile:
-        return await self._load(_PROFILE_KEY, config_pb2.ShopProfile, timeout_ms)
+        self._both.clear()
+        return _decode(config_pb2.ShopProfile, (await self._read_both(timeout_ms))[_PROFILE_KEY])
 
     @write_rpc
     async def PutShopProfile(
@@ -112,10 +120,17 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
                 return _render(StrongItem(values, version))
 
     async def _load(self, key: str, kind: type[Versioned], timeout_ms: float) -> Versioned:
-        item = await self._table.get(key, timeout_ms=timeout_ms)
-        message = decode_message(kind, item.get())
-        message.version = item.version
-        return message
+        return _decode(kind, await self._table.get(key, timeout_ms=timeout_ms))
+
+    async def _read_both(self, timeout_ms: float) -> dict[str, StrongItem | DynamoError]:
+        """Read the profile and the currencies, which every page needs, in one request."""
+        keys = (_PROFILE_KEY, _CURRENCIES_KEY)
+
+        async def read() -> dict[str, StrongItem | DynamoError]:
+            items = await self._table.batch_get(keys, timeout_ms=timeout_ms)
+            return dict(zip(keys, items, strict=True))
+
+        return await self._both.get(None, read)
 
     async def _store(self, key: str, message: Versioned, timeout_ms: float) -> Versioned:
         version = message.version if message.HasField("version") else None
@@ -125,7 +140,17 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
             )
         except Conflict as conflict:
             raise _build_conflict_error(conflict.item) from None
+        finally:
+            self._both.clear()
         return message
+
+
+def _decode(kind: type[Versioned], item: StrongItem | DynamoError) -> Versioned:
+    if isinstance(item, DynamoError):
+        raise item
+    message = decode_message(kind, item.get())
+    message.version = item.version
+    return message
 
 
 def _build_conflict_error(item: StrongItem) -> FailedPrecondition:

@@ -68,8 +68,8 @@ class CurrencyService(currency_pb2_grpc.CurrencyServiceServicer):
     def _today(self) -> date:
         return datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date()
 
-    async def _load(self, timeout_ms: float) -> CurrencySettings:
-        request = GetCurrencySettingsRequest()
+    async def _load(self, timeout_ms: float, allow_cached: bool = False) -> CurrencySettings:
+        request = GetCurrencySettingsRequest(allow_cached=allow_cached)
         return await call_peer(self._config.LoadCurrencySettings, request, timeout_ms)
 
     async def _store(self, requested: CurrencySettings, timeout_ms: float) -> CurrencySettings:
@@ -83,7 +83,7 @@ class CurrencyService(currency_pb2_grpc.CurrencyServiceServicer):
         """Without a config service that stores settings, the merchant cannot have chosen."""
         has_chosen = self._exchange.last is not None and not self._exchange.last.is_sample
         with ignore_reasons(*(() if has_chosen else ("PEER_MISSING", "UNIMPLEMENTED"))):
-            return parse_settings(await self._load(timeout_ms))
+            return parse_settings(await self._load(timeout_ms, allow_cached=True))
         return parse_settings(CurrencySettings())
 
 

@@ -32,7 +32,7 @@ from dynamo_shop.services.experiment.logic import (
     summarize,
 )
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.policies import Policy
+from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -51,7 +51,9 @@ class ExperimentService(experiment_pb2_grpc.ExperimentServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._host = host.calls, host
         table = host.tables.strong(EXPERIMENTS.name)
-        self._experiments = Policy(table, "experiments", Experiments(), index_experiments)
+        self._experiments = Policy(
+            PolicyTable(table), "experiments", Experiments(), index_experiments
+        )
         self._exposures = host.tables.strong(EXPOSURES.name)
 
     @write_rpc

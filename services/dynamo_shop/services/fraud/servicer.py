@@ -36,7 +36,7 @@ from dynamo_shop.services.fraud.velocity import (
 )
 from dynamo_shop.store.batches import require_success
 from dynamo_shop.store.messages import decode_message, encode_message
-from dynamo_shop.store.policies import Policy, refresh_together
+from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both
@@ -55,7 +55,7 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         self.calls, self._host = host.calls, host
         self._signals = host.tables.table(SIGNALS.name)
         self._reviews = ReviewQueue(host.tables.strong(CASES.name))
-        table = host.tables.strong(POLICIES.name)
+        table = PolicyTable(host.tables.strong(POLICIES.name))
         self._rules = Policy(table, "fraud rules", load_default_rules(), parse_rules)
         self._models = Policy(table, "fraud models", load_default_models(), parse_models)
         self._ahead = Cache[tuple[str, ...], Sequence[Item | DynamoError]](
@@ -213,7 +213,6 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
     async def _load_engines(self, deadline: Deadline) -> tuple[RuleSet, ScoringModels, list[str]]:
         """Fall back to the default rules, or to no model, and name the engines that failed."""
         failed = []
-        await refresh_together((self._rules, self._models), deadline.left_ms() / 3)
         try:
             rules = await self._rules.get(deadline.left_ms() / 3)
         except (DynamoError, UnreadableValue):

@@ -44,7 +44,7 @@ from dynamo_shop.services.pricing.redemptions import REDEMPTIONS, Redemptions, e
 from dynamo_shop.services.pricing.tax import check_rates, compute_tax, parse_tax_table
 from dynamo_shop.services.pricing.updates import PriceUpdater
 from dynamo_shop.services.pricing.uses import UseCounter
-from dynamo_shop.store.policies import Policy, refresh_together
+from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import run_together
 from dynamo_shop.util.deadline import Deadline
@@ -56,7 +56,7 @@ ORDER_KINDS, ORDER_PACE_S = ("order.confirmed", "order.cancelled", "order.voided
 class PricingService(pricing_pb2_grpc.PricingServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._host = host.calls, host
-        table = host.tables.strong(POLICIES.name)
+        table = PolicyTable(host.tables.strong(POLICIES.name))
         self._promotions = Policy(
             table, "promotions", pricing_pb2.PromotionList(), parse_promotions
         )
@@ -72,8 +72,6 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         self, request: pricing_pb2.GetPricesRequest, timeout_ms: float
     ) -> pricing_pb2.GetPricesResponse:
         check_line_count(request.lines)
-        if not request.lines:
-            await refresh_together((self._demands, self._promotions, self._tax), timeout_ms)
         demands, response = await self._demands.get(timeout_ms), pricing_pb2.GetPricesResponse()
         for line in request.lines:
             list_price = from_message("lines.list_price", line.list_price)
@@ -86,7 +84,6 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
     ) -> pricing_pb2.Breakdown:
         items, codes = parse_items(request), parse_codes(request.promotion_codes)
         delivery, deadline = parse_delivery(request), Deadline(timeout_ms)
-        await refresh_together((self._demands, self._promotions, self._tax), timeout_ms)
         if demands := await self._demands.get(timeout_ms):
             items = [
                 item._replace(unit_price=apply_demand(demands, item.product_id, item.unit_price))

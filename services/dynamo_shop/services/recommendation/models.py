@@ -10,6 +10,7 @@ order events changes them. `shop_related` serves products that the active versio
 processes of the previous release.
 """
 
+import asyncio
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
@@ -104,8 +105,9 @@ class ModelStore:
             return found._replace(related=item.values[0] if item.values else ())
 
         neighbors = await self._neighbors.get((version, id), load)
-        if not (version or neighbors.related):  # no version would announce its first list
-            self._neighbors.invalidate((version, id))
+        if not (version or neighbors.related):
+            # No version would announce its first list, so only the callers that waited share this.
+            asyncio.get_running_loop().call_soon(self._neighbors.invalidate, (version, id))
         return neighbors
 
     async def record_baskets(self, version: str, baskets: Mapping[int, Collection[str]]) -> None:

@@ -35,7 +35,7 @@ from dynamo_shop.services.shipping.logic import (
     tracking_id_of,
 )
 from dynamo_shop.services.shipping.rates import build_default_rates, parse_rates
-from dynamo_shop.store.policies import Policy
+from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.deadline import Deadline
@@ -52,7 +52,10 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         self._settings = settings or CarrierSettings()
         self._carriers = build_carriers(self._settings, host)
         self._rates = Policy(
-            host.tables.strong(RATES.name), "shipping rates", build_default_rates(), parse_rates
+            PolicyTable(host.tables.strong(RATES.name)),
+            "shipping rates",
+            build_default_rates(),
+            parse_rates,
         )
         self._shipments = host.tables.strong(SHIPMENTS.name)
         self._orders = OrderUpdates(host.peers)

@@ -294,11 +294,14 @@ async def test_policies_are_cached_and_survive_a_store_outage(
     async def inject(table: str, writes: bool) -> Fault | None:
         return fault[0] if fault else None
 
+    def build() -> Any:
+        return policies.Policy(policies.PolicyTable(table), "t", TaxTable(), tax.parse_tax_table)
+
     table: Any = MemoryStore(inject).strong("policies")
     monkeypatch.setattr(policies, "MAX_AGE_S", 3_600)
-    writer, cached = (policies.Policy(table, "t", TaxTable(), tax.parse_tax_table) for _ in "ab")
+    writer, cached = build(), build()
     monkeypatch.setattr(policies, "MAX_AGE_S", 0)
-    expired = policies.Policy(table, "t", TaxTable(), tax.parse_tax_table)
+    expired = build()
     assert [await each.get(1_000) for each in (writer, cached, expired)] == [{}] * 3
     await writer.replace(TaxTable(rates=[TaxRate(country="FR", percent="20")]), 1_000)
     seen = [list(await each.get(1_000)) for each in (writer, cached, expired)]

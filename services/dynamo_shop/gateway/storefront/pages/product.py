@@ -6,11 +6,11 @@ from typing import Any, NamedTuple
 
 from starlette.responses import Response
 
-from dynamo_protos.shop import catalog_pb2, checkout_pb2, common_pb2
+from dynamo_protos.shop import catalog_pb2, checkout_pb2, common_pb2, gateway_pb2
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
 from dynamo_shop.gateway.errors import invalid
-from dynamo_shop.gateway.routes.checkout import QUOTE_CLICK
+from dynamo_shop.gateway.routes.checkout import quote_click
 from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
 from dynamo_shop.gateway.storefront.page import Page, find_route
@@ -101,12 +101,12 @@ async def _list_choices(
     if offered:
         choices += [Choice(o.offer_id, o.seller_name, o.price, o.available) for o in offered.offers]
         choices.sort(key=lambda choice: choice.item_id != offered.buy_box_id)
+    is_held = bool(stock and stock.held and choices[0].item_id == id and choices[0].available == 0)
     (prices, regular), click = await asyncio.gather(
         find_sale_prices(view, [(choice.item_id, choice.price) for choice in choices], [product]),
-        _quote_click(view, choices[0].item_id),
+        _quote_click(view, choices[0].item_id, ignore_stock=not is_held),
     )
-    is_held = stock and choices[0].item_id == id and stock.held
-    if is_held and choices[0].available == 0 and click and not click.short_product_ids:
+    if is_held and click and not click.short_product_ids:
         choices[0] = choices[0]._replace(available=1)  # held by this customer's own challenge
     return [
         each._replace(price=price, regular_price=regular.get(each.item_id))
@@ -114,12 +114,11 @@ async def _list_choices(
     ], click
 
 
-async def _quote_click(view: View, item_id: str) -> checkout_pb2.Quote | None:
+async def _quote_click(view: View, item_id: str, ignore_stock: bool) -> checkout_pb2.Quote | None:
     if not view.visit.is_registered:
         return None
-    return await view.optional(
-        view.run(QUOTE_CLICK, product_id=item_id, currency_code=view.currency)
-    )
+    click = gateway_pb2.OneClickRequest(product_id=item_id, currency_code=view.currency)
+    return await view.optional(quote_click(view.visit, click, ignore_stock))
 
 
 async def _link_variants(view: View, product: catalog_pb2.Product) -> VariantLinks:
@@ -142,9 +141,12 @@ async def _choose_ad(view: View, product: catalog_pb2.Product) -> catalog_pb2.Pr
     ids = [ad.redirect_url.removeprefix("/product/") for ad in ads]
     if not (others := [id for id in ids if id != product.product_id]):
         return None
-    found = await view.visit.call(
-        "catalog.BatchGetProducts", product_ids=others, ignore_schedules=True
-    )
+    # An ad shows no price, so search's copy will do, which needs no store request.
+    found = await view.attempt(view.visit.call("search.GetIndexedProducts", product_ids=others))
+    if found is None:
+        found = await view.visit.call(
+            "catalog.BatchGetProducts", product_ids=others, ignore_schedules=True
+        )
     return next(iter(found.products), None)
 
 
