@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
+from dataclasses import replace
+from email.message import Message
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +13,8 @@ from shop_catalog import product
 from shop_regions import RegionalShop, shop_over
 from shop_store import MemoryStore
 from virtual_loop import passing
+
+from dynamo_shop.services.email.servicer import SERVICE, EmailService
 
 REQUEST_S, COLD_S = 0.001, 31
 """What each store request takes, and after how long the caches of products and policies are empty.
@@ -28,7 +32,16 @@ class Cost(NamedTuple):
 
 
 @asynccontextmanager
-async def metered_shop(ledger_file: Path) -> AsyncIterator[RegionalShop]:
+async def metered_shop(
+    ledger_file: Path, mails: list[Message] | None = None
+) -> AsyncIterator[RegionalShop]:
+    """With `mails`, which receives the emails, orders are also paid, packed and booked."""
+
+    class Outbox(EmailService):
+        async def _send(self, mail: Message, timeout_ms: float, **log_fields: str) -> None:
+            if mails is not None:
+                mails.append(mail)
+
     async def record(table: str, writes: bool) -> None:
         if (log := _LOG.get()) is not None:
             log.append(f"{'write' if writes else 'read'} {table}")
@@ -43,7 +56,9 @@ async def metered_shop(ledger_file: Path) -> AsyncIterator[RegionalShop]:
     loop: Any = asyncio.get_running_loop()
     loop.run_in_executor = run_at_once
     store: Any = MemoryStore(record)
-    async with shop_over(store, ledger_file, working=WORKING) as shop:
+    working = WORKING if mails is None else (*WORKING, "checkout", "payment", "seller", "user")
+    fakes = [replace(SERVICE, make=Outbox)]
+    async with shop_over(store, ledger_file, working=working, fakes=fakes) as shop:
         yield shop
 
 

@@ -75,8 +75,9 @@ async def shop_over(
     ledger_file: Path,
     open_own: Callable[[Service], Awaitable[Tables]] | None = None,
     working: Collection[str] = WORKING,
+    fakes: Collection[Service] = (),
 ) -> AsyncIterator[RegionalShop]:
-    """Run the services and the gateway on open tables."""
+    """Run the services and the gateway on open tables. `fakes` replace their namesakes."""
 
     def wall_ms() -> int:
         return EPOCH_MS + int(asyncio.get_running_loop().time() * 1000) + shop.skipped_ms
@@ -84,7 +85,8 @@ async def shop_over(
     peers, calls = Peers(), Calls()
     handlers: Any = LocalHandlers(calls.metrics, None)
     with Ledger(ledger_file) as ledger:
-        services = [*STORED, provider_service(ledger, ProviderFaults(), Random(1), False)]
+        provider = provider_service(ledger, ProviderFaults(), Random(1), False)
+        services = {each.name: each for each in (*STORED, provider, *fakes)}.values()
         peers.register_local("local", (each.name for each in services), handlers)
         shop = RegionalShop(None, Gateway(peers, wall_ms=wall_ms))  # type: ignore[arg-type]
         shop.tables, shop.calls, work = shared, calls, {}

@@ -1,162 +1,165 @@
 """What each page and route costs in store requests, with empty caches (shop_budget.py)."""
 
-from collections import Counter, defaultdict
+from email.message import Message
+from functools import partial
 from itertools import product
 from pathlib import Path
-from typing import Any
 
 import pytest
+from httpx import Request, Response
 from shop_budget import Cost, measure, metered_shop, stock_shirts
-from shop_catalog import money
-from shop_gateway import CARD, PASSWORD, RECIPIENT
-from shop_pages import Document, Shopper, draw_png, enter_card
-from shop_regions import EPOCH_MS, RegionalShop
+from shop_gateway import RECIPIENT
+from shop_pages import Document, Shopper, enter_card
+from shop_walk import SHIRT, Values, Walk
+from shop_walk_inputs import COMMON, STEPS
 from virtual_loop import passing, run_virtually
 
 from dynamo_shop.gateway.route import Route
 from dynamo_shop.gateway.routes import load_routes
 from dynamo_shop.gateway.storefront.page import Page
 from dynamo_shop.gateway.storefront.pages import PAGES
+from dynamo_shop.gateway.storefront.view import NOTICE
+from dynamo_shop.services.ads.logic import ADS
+from dynamo_shop.services.recommendation.logic import Neighbors
+from dynamo_shop.services.recommendation.models import ModelStore, TrainedModel
 
 pytestmark = pytest.mark.slow
 
 BUDGET = 20
+STAFF = ("staff", "api/admin")
 LARGER_BUDGETS = {
-    **dict.fromkeys(("GET /product/{product_id}", "POST /product/{product_id}/buy"), 31),
-    **dict.fromkeys(("GET /cart", "POST /cart/{product_id}"), 22),
-    **dict.fromkeys(("GET /staff/orders", "GET /api/admin/orders"), 41),
+    **dict.fromkeys(("GET /staff/orders", "GET /api/admin/orders"), 39),
     **dict.fromkeys(("GET /staff/products", "GET /api/admin/products"), 52),
     **dict.fromkeys(("GET /staff/stock", "GET /api/admin/unpacked-units"), 38),
-    **{f"{method} /staff/products/{{product_id}}/edit": 38 for method in ("GET", "POST")},
-    **dict.fromkeys(("POST /product/{product_id}/review", "POST /login"), 22),
-    "POST /api/admin/sagas/{order_id}/retry": 40,
+    "GET /staff/products/{product_id}/edit": 38,
+    "POST /staff/products/{product_id}/edit": 52,
+    **dict.fromkeys(("POST /checkout/payment", "POST /product/{product_id}/buy"), 36),
+    **dict.fromkeys(("POST /api/checkout", "POST /api/checkout/one-click"), 36),
+    **{f"POST /staff/orders/{{order_id}}/{verb}": 34 for verb in ("ship", "refund", "items")},
+    **{f"POST /api/admin/orders/{{order_id}}/{verb}": 32 for verb in ("ship", "refunds")},
+    "POST /staff/orders/{order_id}/returns/{return_id}": 40,
+    "POST /staff/orders/{order_id}/returns/{return_id}/retry": 25,
+    "POST /api/admin/orders/{order_id}/returns/{return_id}/complete": 39,
+    **dict.fromkeys(("POST /account/erase", "POST /api/me/erase"), 35),
+    "DELETE /api/admin/users/{user_id}": 27,
+    "DELETE /api/admin/experiments/{experiment_id}": 23,
 }
 """For a signed-in customer with orders. The test's store counts each item of a scan."""
-EVERY_ORDER = ("GET /account/export", "GET /staff/orders.csv", "POST /account/erase")
-"""These download or erase all orders."""
-QUERIES = {
-    "/api/admin/availability": "product_ids=tee0-0",
-    "/api/admin/unpacked-units": "product_ids=tee0-0",
-    "/api/admin/users": "email=sam@example.com",
-    "/api/ratings": "product_ids=tee0-0&with_variants=true",
-    "/api/products/{product_id}/reviews": "with_variants=true",
-    "/checkout/shipping": "address=home",
-    "/checkout/payment": "address=home",
-    "/search": "category=shirts",
+EVERY_ORDER = ("GET /account/export", "GET /staff/orders.csv")
+"""These download all orders."""
+REFUSED = {
+    "POST /api/webhooks/carrier",  # needs the carrier's secret
+    *("POST /api/me/stripe-cards", "POST /api/webhooks/stripe"),  # these six need Stripe
+    *(
+        f"POST /{at}/failed-refunds/{{refund_id}}/{verb}"
+        for at in STAFF
+        for verb in ("retry", "settle")
+    ),
+    *(f"POST /{at}/reconciliation/{{reference}}/close" for at in STAFF),  # needs a restore
+    *(f"POST /{at}/sagas/{{order_id}}/close" for at in STAFF),  # needs a saga that has stopped
+    "POST /staff/orders/{order_id}/returns/{return_id}/retry",  # the bank is asked, and declines
 }
-INPUTS: dict[str, Any] = {
-    "product_id": "tee0-0",
-    "quantity": 1,
-    "stars": 4,
-    "difference": 1,
-    "hidden": True,
-    "name": "Name",
-    "note": "Note",
-    "percent": "5",
-    "kind": "percentage",
-    "password": PASSWORD,
-    "address": RECIPIENT,
-    "email": "sam@example.com",
-    **CARD,
-}
-"""A write gets those that it takes. One that needs others is measured as it is refused."""
-LAST = (
-    "logout",
-    "erase",
-    "/password",
-    "/login",
-    "/register",
-    "/guest",
-    "/auth/",
-    "/find-order",
-    "/delete",
-    "DELETE ",
-)
-"""Writes that end the session or remove what the others change, from last to first."""
-
-
-async def fill(shop: RegionalShop, sam: Shopper, scale: int) -> dict[str, str]:
-    """Return the path parameters. Even the small shop has a full page of every list."""
-    await stock_shirts(shop, groups=25, variants=2 * scale, categories=2 * scale)
-    for number in range(22 * scale):
-        review = {"product_id": f"tee0-{number % (2 * scale)}", "user_id": f"u{number}", "stars": 3}
-        await shop.call("review.PutReview", review=review)
-    for number in range(26 * scale):
-        line = {"product_id": "tee0-0", "quantity": 1, "price": money("5")}
-        order = {"order_id": f"o{number}", "payment_id": f"o{number}", "lines": [line]}
-        order |= {"user_id": sam.user_id, "placed_ms": EPOCH_MS - number * 3_600_000}
-        await shop.call(
-            "order.ConfirmOrder", order=order | {"total": money("5"), "shipping_cost": money("0")}
-        )
-    await shop.call("user.PutAddress", user_id=sam.user_id, address_id="home", address=RECIPIENT)
-    await sam.buy("tee0-0")
-    order_id = sam.url.rpartition("/")[2]
-    await sam.add_to_cart("tee0-0")
-    offer = {"kind": "PROMOTION_KIND_PERCENTAGE", "percent": "5", "categories": ["Line 1"]}
-    await shop.call("pricing.PutPromotion", promotion_id="p", code="P", **offer)
-    await sam.open("/seller")
-    await sam.submit("/seller", name="Sam")
-    chunk = await shop.call("media.PutChunk", data=draw_png(8))
-    await passing(70)
-    return {
-        "product_id": "tee0-0",
-        "group_id": "tee0",
-        "order_id": order_id,
-        "job_id": order_id,
-        "user_id": sam.user_id,
-        "seller_id": sam.user_id,
-        "promotion_id": "p",
-        "topic": "orders",
-        "media_id": (await shop.call("media.PutMedia", chunk_ids=[chunk.chunk_id])).media_id,
-    }
+"""Only their refusal is measured."""
 
 
 async def walk(ledger_file: Path, scale: int) -> dict[str, Cost]:
-    """Send every read, then every write with the values that its form showed."""
-    async with metered_shop(ledger_file) as shop:
+    """Send every read, then every write, and last those that delete."""
+    mails, costs = list[Message](), dict[str, Cost]()
+    async with metered_shop(ledger_file, mails) as shop:
         sam = await Shopper(shop).register("sam", "staff seller")
-        values = defaultdict(lambda: "absent", await fill(shop, sam, scale))
-        costs, forms = dict[str, Cost](), dict[str, dict[str, str]]()
-        sam.client.follow_redirects = False
+        state = Walk(shop, mails, sam, sam)
+        common = COMMON | await state.fill(scale)
         for route in sorted((*PAGES, *load_routes()), key=rank):
-            if route.method != "GET":
-                values["user_id"] = "u1"
-            if any(rank(route)[1]):  # the CSRF token changes with the login
-                await sam.open("/legal/absent", 404)
-            cost = await measure(shop, send(sam, route, route.path.format_map(values), forms))
-            if "html" in cost.result.headers.get("content-type", ""):
-                forms = dict(Document(cost.result.text).forms) | forms
-            costs[f"{route.method} {route.path}"] = cost
-        return costs
+            name, state.caller, own = f"{route.method} {route.path}", sam, Values()
+            for step in STEPS.get(name, ()):
+                own |= step if isinstance(step, dict) else await step(state)
+            request = await build_request(state, route, common | own, own)
+            costs[name] = await measure(
+                shop, state.caller.client.send(request, follow_redirects=False)
+            )
+    return costs
 
 
-def rank(route: Page | Route) -> tuple[bool, list[bool]]:
-    return route.method != "GET", [each in f"{route.method} {route.path}" for each in LAST]
+def rank(route: Page | Route) -> tuple[bool, bool]:
+    return route.method != "GET", route.method == "DELETE" or route.path.endswith("/delete")
 
 
-async def send(sam: Shopper, route: Page | Route, path: str, forms: dict[str, Any]) -> Any:
-    if route.method == "GET":
-        return await sam.client.get(f"{path}?{QUERIES.get(route.path, '')}")
-    token = dict(sam.page.tags)["body"]["data-csrf"]
-    headers = {"x-csrf-token": token, "idempotency-key": f"{route.method}{path}"}
+async def build_request(state: Walk, route: Page | Route, values: Values, own: Values) -> Request:
+    path, caller = route.path.format_map(values), state.caller
+    build = partial(caller.client.build_request, route.method, path)
+    headers = await state.build_headers(caller)
     if isinstance(route, Route):
-        body = {key: INPUTS[key] for key in INPUTS if key in route.inputs.keys() - route.path_names}
-        return await sam.client.request(route.method, path, json=body, headers=headers)
-    fields = {key: text or str(INPUTS.get(key, "")) for key, text in forms.get(path, {}).items()}
-    return await sam.client.post(path, data=fields | {"csrf_token": token}, headers=headers)
+        fields = {key: values[key] for key in route.inputs.keys() - route.path_names & {*values}}
+        return build(headers=headers, **{"json" if route.has_body else "params": fields})
+    if route.method == "GET":
+        return build(params=own)
+    files = {key: value for key, value in own.items() if isinstance(value, bytes)}
+    typed = {key: value for key, value in own.items() if key not in files}
+    shown = {"csrf_token": headers["x-csrf-token"], "key": headers["idempotency-key"]}
+    pages = [
+        each.path for each in PAGES if each.method == "GET" and each.handler is route.form_page
+    ]
+    if pages:
+        page = route.path if route.path in pages else pages[0]
+        response = await caller.client.get(page.format_map(values), params=typed)
+        forms = (form for action, form in Document(response.text).forms if action == path)
+        shown |= next(forms, {})
+    else:
+        shown |= {key: value for key, value in values.items() if isinstance(value, str)}
+    fields = {key: text or values.get(key, "") for key, text in shown.items()}
+    return build(data=fields | typed, files=files)
+
+
+def is_refused(response: Response) -> bool:
+    """A page can also refuse by sending the customer back to sign in or to fill the cart."""
+    if not response.is_redirect:
+        return not response.is_success
+    is_sent_back = response.headers["location"].startswith("/login?")
+    return (
+        is_sent_back or response.request.method == "GET" or response.cookies.get(NOTICE) == "empty"
+    )
 
 
 def test_no_page_or_route_costs_more_in_a_ten_times_larger_shop(tmp_path: Path) -> None:
     small, large = (run_virtually(walk(tmp_path / str(scale), scale)) for scale in (1, 10))
-    statuses = Counter(cost.result.status_code for cost in large.values())
-    assert max(statuses) < 500
-    assert statuses[200] + statuses[303] > 0.6 * len(large), "most requests must do their work"
+    assert STEPS.keys() <= large.keys()
+    for costs in (small, large):
+        assert max(cost.result.status_code for cost in costs.values()) < 500
+        assert {name for name, cost in costs.items() if is_refused(cost.result)} == REFUSED
     assert not {
-        name: (len(small[name].requests), len(cost.requests))
+        name: (small[name].requests, cost.requests)
         for name, cost in large.items()
         if name not in EVERY_ORDER
-        and len(cost.requests) > min(len(small[name].requests), LARGER_BUDGETS.get(name, BUDGET))
+        and (
+            count_without_timers(cost) > count_without_timers(small[name])
+            or len(cost.requests) > LARGER_BUDGETS.get(name, BUDGET)
+        )
     }
+
+
+def count_without_timers(cost: Cost) -> int:
+    """The minutes of timers that a request reads depend on when the last sweep ran."""
+    return sum(each != "read shop_alarm" for each in cost.requests)
+
+
+def test_orders_that_await_packing_are_counted_in_batches(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger", []) as shop:
+            sam = await Shopper(shop).register("sam", "staff seller")
+            state, counts = Walk(shop, [], sam, sam), set[int]()
+            await state.fill(1)
+            for units in (2, 3, 4):
+                await state.paid()
+                cost = await measure(shop, sam.client.get("/api/admin/unpacked-units"))
+                assert int(cost.result.json()["units"][SHIRT]) == units
+                counts.add(count_without_timers(cost))
+            assert len(counts) == 1
+            monkeypatch.setattr("dynamo_shop.services.order.servicer.RESPONSE_BYTES_MAX", 1)
+            assert await state.api("GET", "/admin/unpacked-units") == cost.result.json()
+
+    run_virtually(run())
 
 
 @pytest.mark.parametrize("is_guest", [False, True])
@@ -207,3 +210,32 @@ def test_a_visitors_cold_product_page_and_list(tmp_path: Path) -> None:
                 assert len(cost.requests) <= budget, cost.requests
 
     run_virtually(run())
+
+
+@pytest.mark.parametrize("id", ["mug", "tee0-0"])
+@pytest.mark.parametrize("is_trained", [False, True])
+def test_a_customers_cold_product_page(tmp_path: Path, id: str, is_trained: bool) -> None:
+    async def run() -> Cost:
+        async with metered_shop(tmp_path / "ledger") as shop:
+            await stock_shirts(shop, groups=6, variants=20, categories=2)
+            for each in ("mug", *(ad.product_id for ad in ADS)):
+                await shop.stock(each)
+            for number in range(22):
+                review = {"product_id": id, "user_id": f"u{number}", "stars": 3}
+                await shop.call("review.PutReview", review=review)
+            if is_trained:
+                others = [f"tee{group}-1" for group in range(1, 6)]
+                model = TrainedModel({id: Neighbors(others[:4], others[1:])}, {}, others, 9, 0, {})
+                await ModelStore(shop.tables).publish(model, 0)
+            await passing(140)
+            ann = await Shopper(shop).register("ann")
+            await ann.open("/account/wallet")
+            await ann.submit("/addresses", **RECIPIENT)
+            await ann.submit("/cards", **enter_card())
+            await ann.add_to_cart("tee1-0", "3")
+            return await measure(shop, ann.open(f"/product/{id}"))
+
+    cost = run_virtually(run())
+    for text in ("Cart 3", "One click buys one for", "22 reviews", "Advertisement", "Tee 2"):
+        assert text in cost.result.text
+    assert len(cost.requests) <= BUDGET, cost.requests
