@@ -45,18 +45,11 @@ SHOP_ORDERS: tuple[Bound, ...] = (
         f"{_EVENTS_TEST}::test_invalid_request_changes_nothing",
     ),
     Bound(
-        "bytes in a batch of orders",
-        ("dynamo_shop.services.order.servicer:RESPONSE_BYTES_MAX",),
-        "the response names the rest, which the caller reads one by one",
-        "",
-        "unit/dynamo_shop/gateway/test_request_budgets.py"
-        "::test_orders_that_await_packing_are_counted_in_batches",
-    ),
-    Bound(
-        "bytes per append and per response, and cached events, topics and groups",
+        "bytes per append and response; cached events, topics, groups",
         (
             f"{_EVENTS}.log:BATCH_BYTES_MAX",
             f"{_EVENTS}.queues:RESPONSE_BYTES_MAX",
+            "dynamo_shop.services.order.servicer:ORDERS_BYTES_MAX",
             f"{_EVENTS}.log:TAIL_BYTES_MAX",
             f"{_EVENTS}.servicer:CACHED_TOPICS_MAX",
             f"{_EVENTS}.groups:CACHED_GROUPS_MAX",

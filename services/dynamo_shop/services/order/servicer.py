@@ -65,7 +65,7 @@ from dynamo_shop.util.deadline import Deadline
 USER_INDEX = TableSpec("shop_order_of_user", "lww", must_survive_region=True)
 
 PAGE_DEFAULT, PAGE_MAX = 20, 100
-RESPONSE_BYTES_MAX = 3 << 20
+ORDERS_BYTES_MAX = 3 << 20
 """Of a batch of orders, which must fit into one gRPC message."""
 TIMER_POLL_S, TIMER_TIMEOUT_MS = 5.0, 10_000
 ERASURE_CONCURRENCY = 8
@@ -125,7 +125,7 @@ class OrderService(order_pb2_grpc.OrderServiceServicer):
             check_id("order_ids", id)
         response, size = order_pb2.BatchGetOrdersResponse(), 0
         for order in filter(None, await self._orders.find_all(ids, Deadline(timeout_ms))):
-            if size < RESPONSE_BYTES_MAX:
+            if size < ORDERS_BYTES_MAX:
                 response.orders.append(order)
                 size += order.ByteSize()
             else:

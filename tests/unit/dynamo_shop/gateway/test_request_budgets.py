@@ -156,7 +156,7 @@ def test_orders_that_await_packing_are_counted_in_batches(
                 assert int(cost.result.json()["units"][SHIRT]) == units
                 counts.add(count_without_timers(cost))
             assert len(counts) == 1
-            monkeypatch.setattr("dynamo_shop.services.order.servicer.RESPONSE_BYTES_MAX", 1)
+            monkeypatch.setattr("dynamo_shop.services.order.servicer.ORDERS_BYTES_MAX", 1)
             assert await state.api("GET", "/admin/unpacked-units") == cost.result.json()
 
     run_virtually(run())
