@@ -23,8 +23,11 @@ def test_nodes_that_skipped_an_epoch_do_not_deadlock() -> None:
     cluster.release(N1)
     while cluster.cores[N1].reconfiguration.lacking():
         cluster.pass_ms(10)
+    cluster.hold(N4), cluster.hold(N5)  # The change does not end without them being linked.
+    while cluster.cores[N1].topology.is_joint:
+        cluster.pass_ms(10)
     cluster.partition_network(N4, N5)
-    cluster.pass_ms(500)
+    cluster.held.clear()
     assert cluster.admin(N1, *WIDER) is not None
     assert [*cluster.epochs().values()] == [4, 4, 4, 2, 2]
     cluster.partition_network()

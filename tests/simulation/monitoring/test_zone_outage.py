@@ -163,7 +163,9 @@ def test_no_strong_write_fails_while_three_nodes_become_nine() -> None:
     simulate(scenario, NINE._replace(nodes=3, spares=6))
 
 
-def test_streams_and_backups_outlast_the_removal_of_the_zone(tmp_path: Path) -> None:
+def test_streams_and_backups_outlast_the_removal_of_the_zone(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("dynamo.membership.reconfiguration.change.CONSUMER_PAUSE_MS", 2000.0)
+
     async def scenario(simulation: Simulation, db: Database) -> None:
         cluster, stock = simulation.cluster, db.strong("stock")
         spare = [b"spare %d" % number for number in range(40)]
