@@ -107,6 +107,9 @@ class TableOwnership(NamedTuple):
     """The ring has had these owners for a stream that was drained in this epoch or later."""
     safe_since: int = NUMBER_MAX
     """A stream that was drained in this epoch or later needs no log of a former member."""
+    previous_since: int = NUMBER_MAX
+    removed: tuple[NodeId, ...] = ()
+    """The only former members that owned anything, for a stream drained since that epoch."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
@@ -166,7 +169,10 @@ def advance_cursor(
         lost = {actor for actor in lost if node_of(actor) not in ownership.evicted}
     remaining = {actor for actor in lost if node_of(actor) in responses}
     is_same_ring = has_same_owners(cursor.whole, ownership.since, ownership.resized)
-    lost = remaining if is_same_ring else lost
+    if is_same_ring:
+        lost = remaining
+    elif cursor.whole >= ownership.previous_since and not ownership.resized:
+        lost = remaining | {each for each in lost if each.partition("/")[0] in ownership.removed}
     is_safe = is_same_ring or (
         has_same_owners(cursor.whole, ownership.safe_since, ownership.resized)
         and not (remaining or cursor.gone)

@@ -31,6 +31,8 @@ class RingHistory(NamedTuple):
     """The members that were unreachable when that change began."""
     wiped: tuple[NodeId, ...] = ()
     """The members that have returned on another disk since then."""
+    removed: tuple[NodeId, ...] = ()
+    """The members that the last change of the owners removed."""
 
     @staticmethod
     def assume(base_epoch: int, *, has_moved: bool) -> "RingHistory":
@@ -42,9 +44,9 @@ class RingHistory(NamedTuple):
     @staticmethod
     def from_value(value: Any) -> "RingHistory":
         """Parse the msgpack form. Raises TypeError or ValueError."""
-        since, previous, endangered, bulk, change, absent, wiped, *_ = value
+        since, previous, endangered, bulk, change, absent, wiped, removed, *_ = value
         tables = tuple(map(int, endangered))
-        nodes = (tuple(NodeId(str(node)) for node in each) for each in (absent, wiped))
+        nodes = (tuple(NodeId(str(node)) for node in each) for each in (absent, wiped, removed))
         return RingHistory(int(since), int(previous), tables, int(bulk), int(change), *nodes)
 
     def advance(
@@ -74,6 +76,7 @@ class RingHistory(NamedTuple):
             self.since,
             tuple(table.id for table in list_endangered(ring, target, tables)),
             before.epoch if is_bulk else self.bulk_epoch,
+            removed=leaving(ring, target),
         )
 
 

@@ -361,6 +361,8 @@ class WatchCoordinator(Component):
                 resized=state.resized.get(id, ()),
                 since=since,
                 safe_since=since if id in endangered else previous_since,
+                previous_since=previous_since,
+                removed=self._history.removed,
             )
         return self._ownership[key]
 

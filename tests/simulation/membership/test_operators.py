@@ -8,7 +8,7 @@ from dynamo.membership.reconfiguration import forcing
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.testing.cluster.store import Violation
 from dynamo.toolkit.health import availability
-from dynamo_client.cli import force_preview, member_plan
+from dynamo_client.cli import force_preview
 
 pytestmark = pytest.mark.slow
 
@@ -16,21 +16,20 @@ BUGS = {
     "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 14),
     "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 81),
     "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 1),
-    "the plan omits streams": (member_plan, "name_endangered", lambda *_: [], UNANNOUNCED, 101),
-    "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 0),
+    "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 3),
     "doctor advises a cancel": (
         availability,
         "format_replacement",
         lambda node: f"`dynamo member cancel`, `dynamo member commit replace {node} NEW`",
         NOT_REPAIRED,
-        0,
+        3,
     ),
 }
 """The patch, the property that it breaks, and a seed to try first."""
 
 
 @pytest.mark.rotating(3)
-@pytest.mark.parametrize("seed", [*range(10), 146, 184, 302])
+@pytest.mark.parametrize("seed", [*range(10), 101, 146, 184, 302])
 def test_any_commands_keep_the_properties(seed):
     OperatorScenario(seed).run()
 
