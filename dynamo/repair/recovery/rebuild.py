@@ -269,20 +269,22 @@ class Rebuild(Component):
 
     def status(self, now_ms: float) -> dict[str, Any]:
         status: dict[str, Any] = {"partitions_missing": len(self._copied)}
-        if awaited := self._list_awaited():
+        if awaited := self._list_awaited(frozenset()):
             status["rebuild_waits_for"] = awaited
+        if down := self._unlinked.intersection(self._list_awaited(self._unlinked | self._absent)):
+            status["rebuild_cannot_reach"] = sorted(down)
         return status
 
-    def _list_awaited(self) -> list[NodeId]:
-        """Return the rebuilding or unlinked sources that some partition needs."""
+    def _list_awaited(self, down: frozenset[NodeId]) -> list[NodeId]:
+        """Return the sources that are rebuilding or `down`, and that some partition needs."""
         awaited: set[NodeId] = set()
-        for partition, copied in self._copied.items():
-            unusable = (self._unlinked - copied).union(self._unusable.get(partition, ()))
+        for partition in self._copied if down else self._unusable:
             if self._list_stranded(partition):  # another region refills it
                 continue
+            unusable = (down - self._copied[partition]).union(self._unusable.get(partition, ()))
             for sources, needed in self._required_sources(partition):
                 blocking = unusable.intersection(sources)
-                if len(sources) - len(blocking | self._absent.intersection(sources)) < needed:
+                if len(sources) - len(blocking) < needed:
                     awaited |= blocking
         return sorted(awaited)
 

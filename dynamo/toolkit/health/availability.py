@@ -75,7 +75,9 @@ def format_replacement(node: str) -> str:
 def _list_awaited_sources(cluster: ClusterReport, node: str) -> list[str]:
     """Return the stopped members without which a node's rebuild cannot end."""
     own = [status for name, status in cluster.statuses() if node_of(name) == node]
-    return [at for at in cluster.list_down() if any(at in each.rebuild_waits_for for each in own)]
+    return [
+        at for at in cluster.list_down() if any(at in each.rebuild_cannot_reach for each in own)
+    ]
 
 
 def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:

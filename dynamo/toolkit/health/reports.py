@@ -245,7 +245,9 @@ class NodeStatus(Struct, frozen=True):
     partitions_merged: int = 0
     waits_for_consent: bool = False
     rebuild_waits_for: tuple[str, ...] = ()
-    """The members that must return, or finish their own rebuilds, before this one can."""
+    """The members that must finish their own rebuilds before this one can."""
+    rebuild_cannot_reach: tuple[str, ...] = ()
+    """Those that must return before it can."""
 
     @property
     def is_reachable(self) -> bool:

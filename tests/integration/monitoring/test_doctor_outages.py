@@ -91,6 +91,7 @@ async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
             await until(lambda: n3.is_linked("n1"), "n3 links")
             await require_agreement(cluster, STRONG | {("session", "reads")}, "Start n2.")
             assert "rebuild_waits_for" not in n3.kernel.status()
+            assert n3.kernel.status()["rebuild_cannot_reach"] == ["n2"]
             await cluster.start("n2")
             await until(n3.is_serving, "n3 has rebuilt", 60)
             await require_agreement(cluster, set())
