@@ -87,8 +87,10 @@ class ImageMerge(Rebuild):
                 status["waits_for_consent"] = True
         return status
 
-    def _list_awaited(self) -> list[NodeId]:
-        return [node for node in super()._list_awaited() if not self._disks.accepts_source(node)]
+    def _list_awaited(self, down: frozenset[NodeId]) -> list[NodeId]:
+        return [
+            node for node in super()._list_awaited(down) if not self._disks.accepts_source(node)
+        ]
 
     def _accepts_incomplete(self, partition: PartitionId, node: NodeId) -> bool:
         return partition in self._on_image or super()._accepts_incomplete(partition, node)
