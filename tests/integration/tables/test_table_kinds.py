@@ -142,8 +142,9 @@ async def test_ranges_cursors_and_timeouts(db: Any, kind: str) -> None:
     assert await read_in_pages(partial(table.query, "k", reverse=True)) == SORT_KEYS[::-1]
     assert await read_in_pages(table.scan) == SORT_KEYS
     assert await list_sort_keys(table.query("k", after=table.query("k").cursor)) == SORT_KEYS
+    assert await list_sort_keys(table.query("k", after=b"")) == SORT_KEYS
     await read_all(first := table.query("k", limit=1))
-    for key, cursor in [("other", first.cursor), ("k", first.cursor[:-1]), ("k", b""), ("k", "a")]:
+    for key, cursor in [("other", first.cursor), ("k", first.cursor[:-1]), ("k", "a")]:
         with pytest.raises(InvalidRequest):
             table.query(key, after=cursor)
 

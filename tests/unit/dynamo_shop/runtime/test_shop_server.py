@@ -29,7 +29,9 @@ pytestmark = pytest.mark.usefixtures("grpc_library")
 NAMES = ("shop.v1.CartService", "shop.v1.SessionService", "shop.v1.CatalogService")
 ADD = cart_pb2.AddItemRequest(cart_id="alice", product_id="mug", quantity=2, request_id="r1")
 MUG = catalog_pb2.Product(
-    product_id="mug", name="Mug", price=common_pb2.Money(currency_code="USD", units=8, nanos=5)
+    product_id="mug",
+    name="Mug",
+    price=common_pb2.Money(currency_code="USD", units=8, nanos=50_000_000),
 )
 
 
