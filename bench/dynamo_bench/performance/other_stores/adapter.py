@@ -55,8 +55,8 @@ class StoreAdapter(NamedTuple):
     batching: Batching | None = None
     pids: Sequence[int] = ()
     """The server processes, if the adapter started them."""
-    warm_up_s: float = 0.0
-    """Unmeasured load that a just-in-time compiler needs, per workload and batch size."""
+    needs_warm_up: bool = False
+    """Whether the servers have a just-in-time compiler."""
     restart_cold: Callable[[], Awaitable[Sequence[int]]] | None = None
     """Restarts the servers with their files out of the page cache, and returns the new `pids`."""
 

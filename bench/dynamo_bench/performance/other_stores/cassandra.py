@@ -21,7 +21,6 @@ from dynamo_bench.performance.other_stores.servers.cassandra import (
 )
 
 PORT = 9042
-WARM_UP_S = 20.0
 COLD_TIMEOUT_S = 30.0
 KEYSPACE = "dynamo_bench"
 SCHEMA = (
@@ -82,7 +81,7 @@ async def open_store(stack: AsyncExitStack, options: AdapterOptions) -> StoreAda
             put_many,
         ),
         pids=pids,
-        warm_up_s=WARM_UP_S,
+        needs_warm_up=True,
     )
 
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from dynamo_bench.performance.other_stores.comparison import StoreComparisonPlan, StoreResults
     from dynamo_bench.performance.other_stores.failover.comparison import FailoverPlan
     from dynamo_bench.performance.other_stores.steady import SteadyPlan
+    from dynamo_bench.performance.other_stores.warm_up import WarmUp
 
 NAMES = ("dynamo-kv", "redis", "etcd", "cassandra", "dynamodb")
 FAULT_S = 7.0
@@ -109,6 +110,12 @@ def peers(
             "fault lasts 7 seconds by default.",
         ),
     ] = False,
+    warm_up: Annotated[
+        float,
+        typer.Option(
+            min=1, help="Load Cassandra until its rate is steady, for at most this many seconds."
+        ),
+    ] = 600,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB.
 
@@ -159,29 +166,36 @@ def peers(
         )
     if page and rate:
         raise typer.BadParameter("cannot be combined with --rate", param_hint="--page")
-    plan, facts = (
-        StoreComparisonPlan(rounds, seconds, keys, value_bytes, concurrency, loads),
-        machine_facts(),
+    if rate:
+        refuse_options(context, ("warm_up",), "does not apply to --rate")
+    if "cassandra" not in names or not (cassandra or cassandra_home):
+        refuse_options(context, ("warm_up",), "applies to Cassandra, which is not compared")
+    plan = StoreComparisonPlan(
+        rounds, seconds, keys, value_bytes, concurrency, loads, warm_up_s_max=warm_up
     )
+    facts = machine_facts()
     with tempfile.TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
         options = AdapterOptions(Path(scratch), concurrency, cassandra, dynamodb, cassandra_home)
         if rate:
             steady = SteadyPlan(rate, seconds, keys, value_bytes)
             raise typer.Exit(_compare_steadily(names, options, steady, release, as_json))
-        stores, absent, results = uvloop.run(_measure(names, options, plan, release))
+        stores, absent, warm_ups, results = uvloop.run(_measure(names, options, plan, release))
     facts["load_average_after"] = load_average()
     tables = build_tables(results, stores, plan) if stores else []
+    notes = [each.describe(name) for name, each in warm_ups.items()]
     if page and stores:
-        write_section(page, "Speed", describe_method(plan, facts), tables, absent)
+        method = "\n\n".join([describe_method(plan, facts), *notes])
+        write_section(page, "Speed", method, tables, absent)
     console = output.create_console(stderr=as_json)
     for table in tables:
         console.print(table.for_terminal())
-    for name, reason in absent.items():
-        console.print(f"not compared: {name}: {reason}", markup=False, soft_wrap=True)
+    for note in (*notes, *(f"not compared: {name}: {why}" for name, why in absent.items())):
+        console.print(note, markup=False, soft_wrap=True)
     output.show_facts(console, facts)
     if as_json:
         settings = {peer.name: peer.settings for peer in stores}
         document = {"machine": facts, **build_json(results), "settings": settings, "absent": absent}
+        document["warm_up"] = {name: each.as_json() for name, each in warm_ups.items()}
         output.print_json(document)
     raise typer.Exit(0 if stores else 1)
 
@@ -245,8 +259,8 @@ def _compare_steadily(
 
 async def _measure(
     names: "list[str]", options: "AdapterOptions", plan: "StoreComparisonPlan", release: str | None
-) -> "tuple[list[StoreAdapter], dict[str, str], StoreResults]":
-    from dynamo_bench.performance.other_stores.comparison import compare, open_all
+) -> "tuple[list[StoreAdapter], dict[str, str], dict[str, WarmUp], StoreResults]":
+    from dynamo_bench.performance.other_stores.comparison import compare, open_all, warm_up_all
 
     log = create_step_logger()
     async with AsyncExitStack() as stack:
@@ -257,4 +271,5 @@ async def _measure(
             opened, failed = await open_all(stack, ["dynamo-kv"], released, plan, log)
             stores += [each._replace(name=name) for each in opened]
             absent |= [(name, reason) for reason in failed.values()]
-        return stores, absent, await compare(stores, plan, log)
+        warm_ups = await warm_up_all(stores, plan, log)
+        return stores, absent, warm_ups, await compare(stores, plan, log)

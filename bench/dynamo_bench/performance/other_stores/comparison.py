@@ -30,6 +30,7 @@ from dynamo_bench.performance.other_stores.adapter import (
     StoreAdapter,
     StoreUnavailable,
 )
+from dynamo_bench.performance.other_stores.warm_up import WarmUp, warm_up
 
 ADAPTERS: dict[str, Callable[[AsyncExitStack, AdapterOptions], Awaitable[StoreAdapter]]] = {
     "dynamo-kv": dynamo_kv.open_store,
@@ -61,6 +62,8 @@ class StoreComparisonPlan(NamedTuple):
     workloads: Sequence[Workload] = ("put", "get")
     settle_s: float = 1.0
     """Pause before each measurement, so that the previous store's background work can finish."""
+    warm_up_s_max: float = 600.0
+    """For each store that needs a warm-up."""
 
     def list_shapes(self, store: StoreAdapter) -> list[LoadShape]:
         """Return single calls, then the batches that the store and the number of keys allow."""
@@ -135,14 +138,27 @@ async def open_all(
     return peers, absent
 
 
+async def warm_up_all(
+    peers: Sequence[StoreAdapter], plan: StoreComparisonPlan, log: Callable[[str], None]
+) -> dict[str, WarmUp]:
+    """Warm up the stores that need it, and return how that went for each, by name."""
+
+    async def warm(peer: StoreAdapter) -> WarmUp:
+        loads = [
+            partial(_run_load, _build_workers(peer, workload, shape, plan, seed=0), shape)
+            for workload, shape in product(plan.workloads, plan.list_shapes(peer))
+        ]
+        return await warm_up(
+            loads, plan.warm_up_s_max, lambda line: log(f"warming up {peer.name}, {line}")
+        )
+
+    return {peer.name: await warm(peer) for peer in peers if peer.needs_warm_up}
+
+
 async def compare(
     peers: Sequence[StoreAdapter], plan: StoreComparisonPlan, log: Callable[[str], None]
 ) -> StoreResults:
-    """Warm up the stores that need it, then measure all. Raises CannotMeasure."""
-    for peer, workload in product(peers, plan.workloads):
-        for shape in plan.list_shapes(peer) if peer.warm_up_s else ():
-            log(f"warming up, {workload}, {peer.name}")
-            await closed_loop(_build_workers(peer, workload, shape, plan, seed=0), peer.warm_up_s)
+    """Measure the stores in turn. Raises CannotMeasure."""
     steps = [
         (workload, peer.name, shape)
         for workload, peer in product(plan.workloads, peers)
@@ -217,16 +233,21 @@ async def _run_batch(
         await batching.put(writes, value)
 
 
+async def _run_load(workers: Sequence[Operate], shape: LoadShape, seconds: float) -> LatencyStats:
+    """Count operations rather than calls."""
+    calls = await closed_loop(workers, seconds)
+    return calls._replace(
+        operations=calls.operations * shape.batch_size,
+        errors={kind: count * shape.batch_size for kind, count in calls.errors.items()},
+    )
+
+
 async def _measure_round(
     peer: StoreAdapter, workers: Sequence[Operate], shape: LoadShape, seconds: float
 ) -> StoreSample:
     began_s, client_s, server_s = time.perf_counter(), time.process_time(), read_cpu_s(peer.pids)
-    calls = await closed_loop(workers, seconds)
-    counting_s = time.perf_counter() - began_s - calls.seconds  # exclude histogram building
-    stats = calls._replace(
-        operations=calls.operations * shape.batch_size,
-        errors={kind: count * shape.batch_size for kind, count in calls.errors.items()},
-    )
+    stats = await _run_load(workers, shape, seconds)
+    counting_s = time.perf_counter() - began_s - stats.seconds  # exclude histogram building
     return StoreSample(
         stats,
         client_s=max(0.0, time.process_time() - client_s - counting_s),
