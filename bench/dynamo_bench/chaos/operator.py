@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import os
 import sys
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from signal import SIGKILL
 from typing import Any
@@ -16,6 +18,7 @@ COMMAND_TIMEOUT_S = 120.0
 """Includes the time to move data."""
 TIMEOUT_MS = 5000
 ERROR_CHARS_MAX = 300
+NICENESS_MAX = 19
 
 
 class CommandFailed(Exception):
@@ -29,12 +32,14 @@ class Operator:
         timeout_s: float = COMMAND_TIMEOUT_S,
         *,
         forks: bool = False,
+        is_low_priority: bool = False,
     ) -> None:
         """`seeds` returns the current members. `timeout_s` applies to each command.
 
         With `forks`, commands skip their imports, which would make a benchmark's times too short.
+        With `is_low_priority`, they leave the cores to the nodes, as if they ran on another host.
         """
-        self._seeds, self._timeout_s = seeds, timeout_s
+        self._seeds, self._timeout_s, self._is_low_priority = seeds, timeout_s, is_low_priority
         script = Path(sys.executable).with_name("dynamo")
         self._program = python_command(PROGRAM) if forks else (str(script),)
         if forks:
@@ -58,6 +63,8 @@ class Operator:
             on_stderr=stderr.append,
             line_bytes=sys.maxsize,
         )
+        if self._is_low_priority:
+            _lower_priority(process.pid)
         command = f"dynamo {' '.join(arguments)}"
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -72,3 +79,10 @@ class Operator:
             raise CommandFailed(f"{command}: exit status {status}, {message[:ERROR_CHARS_MAX]}")
         answer: dict[str, Any] = json.loads("\n".join(stdout))
         return answer
+
+
+def _lower_priority(pid: int) -> None:
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, pid, NICENESS_MAX)
+        # Linux may share the CPU among sessions first, and the command has a session of its own.
+        Path(f"/proc/{pid}/autogroup").write_text(str(NICENESS_MAX))

@@ -29,6 +29,7 @@ from dynamo_bench.harness.options import (
     Seconds,
     Seeds,
     ValueBytes,
+    is_given,
     refuse_options,
 )
 from dynamo_bench.harness.progress import create_step_logger, progress_bar
@@ -68,6 +69,8 @@ from dynamo_bench.performance.suites.grpc.command import grpc
 from dynamo_bench.performance.suites.large.command import cold, large
 from dynamo_bench.performance.suites.recovery import recovery
 from dynamo_bench.performance.suites.security import security
+from dynamo_bench.performance.suites.service_level.report import show_service_level
+from dynamo_bench.performance.suites.service_level.run import Plan
 from dynamo_bench.performance.suites.space import space
 from dynamo_bench.performance.suites.sync_client import sync_client
 from dynamo_bench.performance.suites.tables.commands import ranges, table_changes
@@ -430,8 +433,27 @@ def behind(
     has_only_gets: Annotated[
         bool, typer.Option("--only-gets", help="Leave the puts out of the load beside --job.")
     ] = False,
+    has_events: Annotated[
+        bool,
+        typer.Option(
+            "--events",
+            help="Instead, send a steady load to four nodes through a backup, an export, an "
+            "outage, a lost disk and a join. Exit with 1 if a request fails, or if an event's "
+            "median p99.9 exceeds 150 ms. The defaults are then --keys 200000 --value-bytes 1024 "
+            "--rate 500.",
+        ),
+    ] = False,
+    runs: Annotated[int, typer.Option(min=1, help="Runs of --events, each on new nodes.")] = 3,
+    seconds: Annotated[
+        float, typer.Option(min=1, help="Length of the quiet period and the outage in --events.")
+    ] = 20,
 ) -> None:
-    """Measure how a node catches up after missing many writes."""
+    """Measure how a node catches up after missing many writes, or the latency during events."""
+    if has_events:
+        refuse_options(context, ("job", "is_strong", "has_only_gets"), "does not apply to --events")
+        given = {name: context.params[name] for name in Plan._fields if is_given(context, name)}
+        raise typer.Exit(0 if show_service_level(Plan(**given), runs, directory, as_json) else 1)
+    refuse_options(context, ("runs", "seconds"), "needs --events")
     if job:
         refuse_options(context, ("rate", "is_strong"), "does not apply to --job")
     else:

@@ -101,6 +101,20 @@ def test_a_background_job_is_timed_with_and_without_load(tmp_path: Path, job: Jo
     assert done.returncode == (not all(each["holds"] for each in report["checks"]))
 
 
+def test_a_steady_load_is_measured_through_every_event(tmp_path: Path) -> None:
+    options = "--runs", "1", "--keys", "1000", "--rate", "50", "--seconds", "2", "--json"
+    done = run_bench(tmp_path, "behind", "--events", *options)
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    (run,) = report["runs"]
+    assert {"quiet", "a backup", "it loses its disk", "a node joins"} < run.keys()
+    for event in run.values():
+        assert min(event["operations"], event["cores"], event["disk_ms"]) > 0
+    assert 0 < run["quiet"]["share"] <= 1
+    assert done.returncode == (not report["holds"])
+    assert not any(tmp_path.iterdir())
+
+
 def test_nodes_serve_a_strong_table_that_was_filled_offline(tmp_path: Path) -> None:
     done = run_bench(tmp_path, "large", "--strong", "--keys", "5000", "--json")
     assert done.returncode == 0, done.stderr

@@ -1,0 +1,1 @@
+"""`dynamo-bench behind --events`: the latency of a steady load through routine events."""
