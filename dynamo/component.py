@@ -69,6 +69,8 @@ class Component:
     """Its name in the background throttle (dynamo.repair.throttle); empty if not throttled."""
     share_min: float = 0.0
     """The lowest share to which the throttle may slow it."""
+    is_self_contained: bool = False
+    """Whether its messages and timers leave the deadlines of all other components alone."""
 
     def handlers(self) -> dict[type[Any], Handler]:
         """Return the handlers of the message types it owns. Called once per kernel."""

@@ -78,7 +78,7 @@ class Forwarder(Component):
         """The source and original id of each open request, to detect duplicates."""
         self._increments: dict[int, _Increment] = {}
         self._fit_until_ms: dict[NodeId, float] = {}
-        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
 
     def should_coordinate(
         self,

@@ -32,6 +32,7 @@ from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.ring.ring import Region
+from dynamo.util.timers import Alarm
 
 TIMER_GRAIN_MS: Final = 5.0
 DEADLINE_MS_MAX: Final = 60_000
@@ -80,6 +81,7 @@ class CoordinatorState:
         "_collected",
         "_described",
         "admission",
+        "alarm",
         "config",
         "confirmations",
         "epoch",
@@ -145,6 +147,8 @@ class CoordinatorState:
             if previous is None
             else previous.admission
         )
+        self.alarm: Alarm = Alarm() if previous is None else previous.alarm
+        """Every timer of a component outside the scheduler must be noted here."""
         self.load: LoadMeter = LoadMeter(self.me) if previous is None else previous.load
         self.freshness: Freshness = (
             previous.freshness if previous else Freshness(self.me, self.peers)

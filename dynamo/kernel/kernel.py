@@ -154,6 +154,7 @@ class Kernel:
             self._peers.record_message(source, now.monotonic_ms)
             if self._readable.unconfirmed and self.state.can_vouch(source):
                 self._witness_wait.record_acceptance(source)
+                self._scheduler.request_poll()
         if self._freshness.watchers and now.monotonic_ms >= self._freshness.check_ms:
             self._effects.extend(self._freshness.refresh(now.monotonic_ms))
         count = len(messages)
@@ -167,7 +168,10 @@ class Kernel:
                         self._perform(decisions, now)
         except ProtocolViolation as violation:
             self._effects.append(Disconnect(source, str(violation)))
+            self._scheduler.request_poll()
             return self._finish(now)
+        if not self._scheduler.dirty:
+            self._scheduler.note_messages(messages)
         hot_keys = self._hot_keys
         hot_keys.ahead -= count
         if hot_keys.ahead < 0:
@@ -191,6 +195,8 @@ class Kernel:
             self._perform(self._replica.persisted(acks, now.monotonic_ms), now)
         if self._change_reader.interval_ms > POLL_MS:
             self._scheduler.wake(self._change_reader).record_write()
+        if not self._scheduler.dirty:
+            self._scheduler.request_poll()
         return self._finish(now)
 
     def notify(self, event: Event, now: Instant) -> list[Effect]:
@@ -199,9 +205,14 @@ class Kernel:
         self._now = now
         peers, now_ms = self.state.peers, now.monotonic_ms
         if isinstance(event, Tick):
-            for component in self._all:
-                self._perform(component.advance(peers.up, now_ms), now)
-        elif isinstance(event, PeerUp):
+            for component in self.components.foreground:
+                if (due_ms := component.deadline()) is not None and due_ms <= now_ms:
+                    self._scheduler.request_poll()
+                    self._perform(component.advance(peers.up, now_ms), now)
+            self._perform(self._scheduler.advance(peers.up, now_ms), now)
+            return self._finish(now)
+        self._scheduler.request_poll()
+        if isinstance(event, PeerUp):
             peers.linked(event.node)
             self.state.versions.links[event.node] = event.protocol
             self.state.fenced.begin(now.wall_ms)
@@ -229,7 +240,8 @@ class Kernel:
         except ProtocolViolation:
             return None
         self._now = now
-        self._scheduler.dirty = True
+        if not self._scheduler.dirty:
+            self._scheduler.request_poll()
         response = self._readers[raw[0]](client, message)
         hot_keys = self._hot_keys
         hot_keys.ahead -= 1
@@ -255,9 +267,14 @@ class Kernel:
         return effects
 
     def deadline(self) -> float | None:
-        """Return the monotonic time in ms at which the next Tick is due, or None."""
+        """Return the monotonic time in ms at which the next Tick is due, or None.
+
+        The result holds until a Tick, or until an event marks `state.alarm` as outdated.
+        """
         deadlines = [due for each in self._all if (due := each.deadline()) is not None]
-        return min(deadlines, default=None)
+        due_ms = min(deadlines, default=None)
+        self.state.alarm.set(due_ms)
+        return due_ms
 
     def drop_finished_timers(self) -> None:
         """Optional before `deadline`: avoid the Ticks that the timeouts of finished puts cause."""
@@ -406,8 +423,6 @@ class Kernel:
             self._perform(self._paxos_outbox.flush(), now)
         while self._replica.damaged:
             self._repair_corrupt(self._replica.damaged.pop(), now.monotonic_ms)
-        if self._effects:
-            self._scheduler.dirty = True
         if self._pacer is not None and self._pacer.paused:
             return self._pacer.hold_responses(self._effects)
         return self._effects

@@ -339,6 +339,7 @@ class NodeCore:
         self, refused: list[Effect], effects: list[Effect], local: Instant, now: Instant
     ) -> list[Effect]:
         """Act on a changed clock or epoch, and adjust the responses of a recovering cluster."""
+        self.kernel.state.alarm.is_outdated = True
         if self.clock.has_changed:
             effects = self._announce_clock(local) + effects
         if not self.reconfiguration.is_epoch_confirmed:

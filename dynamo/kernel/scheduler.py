@@ -1,19 +1,26 @@
 """Scheduling of the components that are off the put and get path.
 
-Polling some 25 components for their deadlines after every event would slow down puts and gets.
-Deadlines are therefore cached, and refreshed when a component is called. A request on the hot path
-only sets `dirty`, which causes a full poll within `POLL_INTERVAL_MS`.
+Polling some 45 components for their deadlines after every event would slow down puts and gets.
+Deadlines are therefore cached, and refreshed when a component is called. An event can also give
+work to a component that it does not call, so it sets `dirty`, which causes a full poll within
+`POLL_INTERVAL_MS`. The heartbeats of an idle node do not.
 """
 
 from collections.abc import Sequence
+from math import inf
 from typing import Any, TypeVar
 
 from dynamo.component import Component, Decision, Handler
+from dynamo.messages.registry import SPECS
 from dynamo.model.types import Instant, NodeId
+from dynamo.util.timers import Alarm
 
 POLL_INTERVAL_MS = 50.0
 """The longest delay before work caused by a request, such as a new hint, is noticed. Raising it:
 less polling under load; lowering it: such work starts sooner."""
+IDLE_POLL_INTERVAL_MS = 1000.0
+"""After this long, a Tick polls even if nothing is `dirty`, for work that no event announces, such
+as that of a disk with room again. Lowering it: an idle node uses more CPU."""
 
 ComponentT = TypeVar("ComponentT", bound=Component)
 
@@ -21,61 +28,72 @@ ComponentT = TypeVar("ComponentT", bound=Component)
 class Scheduler(Component):
     """Presents many components as one, calling them in a fixed order."""
 
-    def __init__(self, components: Sequence[Component]) -> None:
-        self.components = tuple(components)
+    def __init__(self, components: Sequence[Component], alarm: Alarm) -> None:
+        self.components, self._alarm = tuple(components), alarm
         self._timed = [each for each in components if type(each).deadline is not Component.deadline]
         self._admitting = [
             each for each in components if type(each).admitted is not Component.admitted
         ]
-        self._deadlines: dict[Component, float | None] = {}
+        contained = {
+            kind for each in components if each.is_self_contained for kind in each.handlers()
+        }
+        self._contained_kinds = {
+            kind for kind, spec in SPECS.items() if spec.message_type in contained
+        }
+        self._deadlines: dict[Component, float] = {}
+        """Only of the components that have one."""
         self._stale = dict.fromkeys(self._timed)
         """Components whose cached deadline may be out of date."""
-        self._earliest_ms: float | None = None
-        self._next_poll_ms = 0.0
+        self._earliest_ms = inf
+        self._polled_ms = -POLL_INTERVAL_MS
         self.dirty = True
         """Something happened that may have changed any component's deadline."""
+        alarm.is_outdated = True
 
     def wake(self, component: ComponentT) -> ComponentT:
         """Invalidate the cached deadline of a component that is about to be called; return it."""
         self._stale[component] = None
-        self.dirty = True
+        self._alarm.is_outdated = True
+        if not component.is_self_contained:
+            self.dirty = True
         return component
+
+    def request_poll(self) -> None:
+        """Have every component's deadline read within `POLL_INTERVAL_MS`."""
+        self.dirty = True
+        self._alarm.note_timer(self._polled_ms + POLL_INTERVAL_MS)
+
+    def note_messages(self, messages: Sequence[tuple[Any, ...]]) -> None:
+        """Request a poll, unless all of these valid messages were for self-contained components."""
+        for raw in messages:
+            if raw[0] not in self._contained_kinds:
+                self.request_poll()
+                return
 
     def handlers(self) -> dict[type[Any], Handler]:
         handlers: dict[type[Any], Handler] = {}
         for component in self.components:
+            is_timed = component in self._timed
             for message_type, handler in component.handlers().items():
                 assert message_type not in handlers, f"{message_type.__name__} has two handlers"
-                handlers[message_type] = self._wrap_handler(component, handler)
+                handlers[message_type] = self._wrap(component, handler) if is_timed else handler
         return handlers
 
     def deadline(self) -> float | None:
-        if self._stale:
-            stale, self._stale = self._stale, {}
-            for component in stale:
-                self._deadlines[component] = component.deadline()
-            deadlines = [due_ms for due_ms in self._deadlines.values() if due_ms is not None]
-            self._earliest_ms = min(deadlines, default=None)
-        if self.dirty and (self._earliest_ms is None or self._next_poll_ms < self._earliest_ms):
-            return self._next_poll_ms
-        return self._earliest_ms
+        due_ms = self._refresh()
+        if self.dirty:
+            return min(due_ms, self._polled_ms + POLL_INTERVAL_MS)
+        return None if due_ms == inf else due_ms
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         """Advance the components whose deadlines have passed."""
         decisions: list[Decision] = []
-        due_ms = self.deadline()
-        if due_ms is None or now_ms < due_ms:
-            return decisions
-        if now_ms < self._next_poll_ms:
-            for component in self._timed:
-                due_ms = self._deadlines[component]
-                if due_ms is not None and due_ms <= now_ms:
-                    decisions += _advance_if_due(self.wake(component), up, now_ms)
-            return decisions
-        for component in self._timed:
-            decisions += _advance_if_due(component, up, now_ms)
-        self._stale = dict.fromkeys(self._timed)
-        self._next_poll_ms, self.dirty = now_ms + POLL_INTERVAL_MS, False
+        self._poll_if_due(now_ms)
+        if self._refresh() <= now_ms:
+            due = [each for each, due_ms in self._deadlines.items() if due_ms <= now_ms]
+            for component in sorted(due, key=self._timed.index):
+                decisions += _advance_if_due(self.wake(component), up, now_ms)
+            self._poll_if_due(now_ms)  # spares an idle node a second Tick
         return decisions
 
     def advance_all(self, up: set[NodeId], now_ms: float) -> list[Decision]:
@@ -116,9 +134,26 @@ class Scheduler(Component):
             merged |= entries
         return merged
 
-    def _wrap_handler(self, component: Component, handler: Handler) -> Handler:
+    def _poll_if_due(self, now_ms: float) -> None:
+        if now_ms >= self._polled_ms + (POLL_INTERVAL_MS if self.dirty else IDLE_POLL_INTERVAL_MS):
+            self._stale = dict.fromkeys(self._timed)
+            self._polled_ms, self.dirty = now_ms, False
+
+    def _refresh(self) -> float:
+        """Read the stale deadlines, and return the earliest of all."""
+        if self._stale:
+            stale, self._stale, deadlines = self._stale, {}, self._deadlines
+            for component in stale:
+                if (due_ms := component.deadline()) is not None:
+                    deadlines[component] = due_ms
+                elif component in deadlines:
+                    del deadlines[component]
+            self._earliest_ms = min(deadlines.values(), default=inf)
+        return self._earliest_ms
+
+    def _wrap(self, component: Component, handler: Handler) -> Handler:
         def handle(source: Any, message: Any, now: Instant) -> Sequence[Decision]:
-            self._stale[component], self.dirty = None, True  # `wake`, without a call per message
+            self._stale[component], self._alarm.is_outdated = None, True  # `wake`, without a call
             return handler(source, message, now)
 
         return handle

@@ -6,18 +6,40 @@ ignores stale tokens. Memory is bounded by the operation rate times the timeout.
 
 from collections.abc import Container, Hashable
 from heapq import heappop, heappush
+from math import inf
 from typing import Generic, TypeVar
 
 Token = TypeVar("Token", bound=Hashable)
 
 
+class Alarm:
+    """The earliest deadline of several timers, as it was last reported to whoever sleeps for them.
+
+    Invariant: unless `is_outdated`, none of those timers is due before `due_ms`.
+    """
+
+    __slots__ = ("due_ms", "is_outdated")
+
+    def __init__(self) -> None:
+        self.due_ms, self.is_outdated = inf, True
+
+    def set(self, due_ms: float | None) -> None:
+        """Record the deadline that is being reported."""
+        self.due_ms, self.is_outdated = inf if due_ms is None else due_ms, False
+
+    def note_timer(self, due_ms: float) -> None:
+        """Record that a timer has been added."""
+        if due_ms < self.due_ms:
+            self.is_outdated = True
+
+
 class TimerWheel(Generic[Token]):
     """Tokens bucketed by deadline."""
 
-    __slots__ = ("_buckets", "_grain_ms", "_order")
+    __slots__ = ("_alarm", "_buckets", "_grain_ms", "_order")
 
-    def __init__(self, grain_ms: float) -> None:
-        self._grain_ms = grain_ms
+    def __init__(self, grain_ms: float, alarm: Alarm | None = None) -> None:
+        self._grain_ms, self._alarm = grain_ms, alarm
         self._buckets: dict[int, list[Token]] = {}
         self._order: list[int] = []
 
@@ -28,6 +50,8 @@ class TimerWheel(Generic[Token]):
         if bucket is None:
             self._buckets[slot] = [token]
             heappush(self._order, slot)
+            if self._alarm is not None:
+                self._alarm.note_timer(slot * self._grain_ms)
         else:
             bucket.append(token)
 

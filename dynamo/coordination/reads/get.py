@@ -55,8 +55,8 @@ class GetCoordinator(Component):
         self._durable_ids = RequestIds(DURABLE_GETS, state.identity.first_request())
         self._open: dict[int, PendingGet] = {}
         self._shared = SharedRecords()
-        self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._hedges: TimerWheel[int] = TimerWheel(1.0)
+        self._deadlines: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
+        self._hedges: TimerWheel[int] = TimerWheel(1.0, state.alarm)
 
     def begin(self, source: Source, request: Get, now: Instant, ready: bool) -> list[Decision]:
         """Start a client's read. `ready`: whether the local copy counts for reads."""

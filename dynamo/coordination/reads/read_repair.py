@@ -52,7 +52,7 @@ class ReadRepair(Component):
         self._running: dict[int, _RunningRepair] = {}
         self._retries: dict[int, ItemKey] = {}
         """Corrupt local records for which too few owners responded, by request id."""
-        self._timers: TimerWheel[int] = TimerWheel(20.0)
+        self._timers: TimerWheel[int] = TimerWheel(20.0, state.alarm)
 
     def request(self, key: ItemKey, now_ms: float) -> None:
         """Repair this item soon, unless it is queued already or the queue is full."""

@@ -99,8 +99,8 @@ class OutcomeCoordinator(Component):
         self._state, self._read_all_copies, self._holds_epoch = state, read_all_copies, holds_epoch
         self._ids = RequestIds(OUTCOMES, state.identity.first_request())
         self._open: dict[int, _PendingLookup] = {}
-        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
-        self._late_timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
+        self._late_timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
         self._found: set[int] = set()
         """The lookups that have found their write, and still await other members."""
         self._now_ms = 0.0

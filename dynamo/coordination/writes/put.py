@@ -55,7 +55,7 @@ class PutCoordinator(Component):
         self._open: dict[int, PendingPut] = {}
         self._answered: dict[int, PendingPut] = {}
         self._extra_hints = ExtraHints(state, self._ids)
-        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
         self._slow_check_ms: float | None = None
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
@@ -265,6 +265,7 @@ class PutCoordinator(Component):
         self._timers.add(now_ms + state.timeout_ms(request.deadline_ms), id)
         if self._slow_check_ms is None:
             self._slow_check_ms = now_ms + NOTICED_AFTER_MS
+            state.alarm.note_timer(self._slow_check_ms)
         if put.joint is None and (weight := self._visibility.draw(request.table, 1)):
             table = state.tables[request.table]
             owners = state.owners(partition_of_key(put.key), table)

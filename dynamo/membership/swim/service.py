@@ -39,6 +39,8 @@ MS_PER_S = 1000
 class SwimService(Component):
     """Tracks peer liveness, so that coordinators try unresponsive peers last."""
 
+    is_self_contained = True
+
     def __init__(
         self,
         me: NodeId,

@@ -9,6 +9,7 @@ As in the daemon, the node's identity is durable before it sends anything.
 """
 
 from collections.abc import Callable
+from math import inf
 from typing import Any, Protocol
 
 from dynamo.coordination.identity import Identity
@@ -341,9 +342,12 @@ class Process:
         """Send a Tick if a deadline is due, or sleep until the next one."""
         assert self.kernel is not None, "ticks come to started nodes"
         self._ticking = False
+        alarm = self.kernel.state.alarm
+        promised_ms = -inf if alarm.is_outdated else alarm.due_ms
         deadline = self.kernel.deadline()
         if deadline is None:
             return
+        assert deadline >= promised_ms, "a real node would sleep through a new timer"
         if deadline <= self.world.now:
             self.feed(Tick())
         elif self._alarm_ms is None or deadline < self._alarm_ms:
