@@ -1,7 +1,7 @@
 """The core's inputs (events) and outputs (effects). None of these goes on the wire."""
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dynamo.messages.registry import Message
 from dynamo.model.cluster_time import ClockReading
@@ -10,6 +10,11 @@ from dynamo.protocol import PROTOCOL_MAX
 
 Source: TypeAlias = NodeId | int
 """A sender or recipient: a peer's name or a client connection's number."""
+
+MESSAGES_AT_ONCE_MAX: Final = 32
+"""The messages in one `Received`; a node splits a larger frame, and checks the link's send buffer
+between the parts. Raising it wastes more reads on a client that has stopped reading; lowering it
+means more calls into the core. Their puts must fit in one `ReplicaPuts`."""
 
 
 class Ack(NamedTuple):

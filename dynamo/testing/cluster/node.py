@@ -24,6 +24,7 @@ from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.messages.batch import BATCH_PUT, BatchResponse
 from dynamo.messages.events import (
+    MESSAGES_AT_ONCE_MAX,
     Broadcast,
     Disconnect,
     Effect,
@@ -278,7 +279,10 @@ class Process:
             elif message[0] == BATCH_PUT:
                 for index, put in enumerate(split_batch_put(message)):
                     self._requests[source, message[1], index] = put
-        self.feed(Received(source, messages, self.world.now - sent_ms))
+        for first in range(0, len(messages), MESSAGES_AT_ONCE_MAX):
+            if self.alive:
+                part = messages[first : first + MESSAGES_AT_ONCE_MAX]
+                self.feed(Received(source, part, self.world.now - sent_ms))
 
     # events and effects
 

@@ -44,7 +44,7 @@ CONNECTIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "messages of one frame processed at once",
-        ("dynamo_node.runtime.node:MESSAGES_AT_ONCE_MAX",),
+        ("dynamo.messages.events:MESSAGES_AT_ONCE_MAX",),
         "the rest wait until the responses are queued; a client's reads are rejected if its send "
         "buffer is then half full",
         "",

@@ -4,13 +4,13 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from dynamo.config import builtin
+from dynamo.messages.events import MESSAGES_AT_ONCE_MAX
 from dynamo.messages.kv import REPLICA_GET
 from dynamo.model.keys import item_key
 from dynamo.model.types import PartitionId, TableId
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_node.runtime.assembly import running_node
-from dynamo_node.runtime.node import MESSAGES_AT_ONCE_MAX
 
 
 class PeerLink:
