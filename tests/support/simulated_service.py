@@ -36,19 +36,24 @@ async def respond(
 
 
 class NodeService:
-    """Serves until the node restarts. Pause `process` whenever the node stops running."""
+    """Pause `process` whenever the node stops running, and call `attach` after a restart."""
 
     def __init__(self, simulation: Simulation, node: NodeId) -> None:
         self.process = ClientProcess(node)
         self._seed = simulation.cluster.config.node(node).seed
         self._machine = simulation.cluster.machines[node]
         self._tasks: set[asyncio.Task[None]] = set()
+        self._service: TransactionService | None = None
 
     async def start(self, stack: AsyncExitStack) -> None:
         opening = stack.enter_async_context(connect(self._seed))
         host = await asyncio.create_task(opening, context=self.process.context)
-        service = TransactionService(lambda: host.transactions._engine)
-        self._machine.process.core.transactions.accept = partial(self._accept, service)
+        self._service = TransactionService(lambda: host.transactions._engine)
+        self.attach()
+
+    def attach(self) -> None:
+        if self._service is not None:
+            self._machine.process.core.transactions.accept = partial(self._accept, self._service)
 
     def _accept(
         self, service: TransactionService, source: Source, message: TransactionRequest

@@ -10,6 +10,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
+from availability_simulation.calls import KINDS as CALL_KINDS
+from availability_simulation.faults import DURATIONS_MS
+from availability_simulation.wear import WEARS
 from request_simulation.callers import API, CLIENT, SERVED, STORE
 from request_simulation.history import Outcome
 from request_simulation.scenario import CLIENTS
@@ -58,6 +61,9 @@ REQUIRED = (
     *(f"operator: {each}" for each in ("members", "cancel", "leave", "replace")),
     *(f"operator: force, the change {each}" for each in ("continues", "is cancelled")),
     *("nodes: scans for differences", "prescribed commands: replace"),
+    *(f"available calls: {kind}" for kind in CALL_KINDS),
+    *(f"faults in a row: {kind}" for kind in DURATIONS_MS),
+    *(f"wear: {wear}" for wear in (*WEARS, "empty_budgets")),
     *map(str, PATHS),
     *(f"ways back: {way}" for way in WAYS),
     *(f"{entry}, increments: {each}" for entry in (CLIENT, API) for each in Outcome),

@@ -9,6 +9,7 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
+from availability_simulation import scenario as availability
 from older_protocols import Releases
 from operator_simulation.scenario import OperatorScenario, draw_shape
 from request_simulation.scenario import Plan, RequestScenario, draw_plan
@@ -52,13 +53,19 @@ class Family(StrEnum):
     REQUESTS = "requests"
     REWINDS = "rewinds"
     OPERATORS = "operators"
+    AVAILABILITY = "availability"
 
 
 ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
 """Its length is odd, because the strong configurations vary with `seed % 4`."""
-REWIND_PERIOD = 15
-"""One seed in this many accepts losses instead, and another plays the operator."""
-OPERATOR_OFFSET = 9
+PERIOD = 15
+REPLACED = {
+    4: Family.AVAILABILITY,
+    9: Family.OPERATORS,
+    13: Family.AVAILABILITY,
+    14: Family.REWINDS,
+}
+"""The scenarios that take the place of those of ROTATION, by `seed % PERIOD`."""
 
 
 class Setup(NamedTuple):
@@ -80,6 +87,8 @@ class Setup(NamedTuple):
             text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
         elif self.family is Family.OPERATORS:
             text = f"{cluster.nodes} nodes; {', '.join(table.name for table in cluster.tables)}"
+        elif self.family is Family.AVAILABILITY:
+            text = availability.draw_plan(self.seed).describe()
         else:
             text = describe_config(cluster)
         text += f"; {cluster.workers} workers" if cluster.workers > 1 else ""
@@ -107,9 +116,7 @@ class Result(NamedTuple):
 def choose_family(seed: int, regions: bool = False) -> Family:
     if regions:
         return Family.PLAIN
-    if seed % REWIND_PERIOD == OPERATOR_OFFSET:
-        return Family.OPERATORS
-    return Family.REWINDS if (seed + 1) % REWIND_PERIOD == 0 else ROTATION[seed % len(ROTATION)]
+    return REPLACED.get(seed % PERIOD, ROTATION[seed % len(ROTATION)])
 
 
 def draw_setup(seed: int, regions: bool = False) -> Setup:
@@ -122,6 +129,8 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         return Setup(seed, family, Plan(SHAPE))
     if family is Family.OPERATORS:
         return Setup(seed, family, Plan(draw_shape(seed)))
+    if family is Family.AVAILABILITY:
+        return Setup(seed, family, Plan(availability.draw_plan(seed).cluster))
     # Model clients do not negotiate, and use the features of protocol 12.
     oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
     protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
@@ -184,6 +193,8 @@ def _run_requests(
         scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
     elif setup.family is Family.OPERATORS:
         scenario = OperatorScenario(setup.seed, trace)
+    elif setup.family is Family.AVAILABILITY:
+        scenario = availability.AvailabilityScenario(setup.seed, trace)
     else:
         scenario = RequestScenario(setup.seed, setup.plan, setup.releases, trace)
     violation = ""

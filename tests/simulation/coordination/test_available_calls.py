@@ -1,0 +1,161 @@
+"""The `availability` scenario passes, covers the whole client, and matches the manual."""
+
+import inspect
+import re
+from functools import wraps
+from pathlib import Path
+from typing import get_args
+
+import pytest
+from availability_simulation.calls import KINDS, STORED_KEYS, build_calls, store_items
+from availability_simulation.rule import (
+    EXCEPTIONS,
+    HEALTHY_SHARE,
+    Checker,
+    FailedCall,
+    Fault,
+    Unavailability,
+)
+from availability_simulation.scenario import AvailabilityScenario, build_simulation, draw_plan
+from mutations.availability import MUTATIONS
+from mutations.mutation import apply_mutation
+
+import dynamo_client
+from dynamo.errors import Code, Failure
+from dynamo.model.table_config import ConflictRule
+from dynamo_client import OutcomeUnknown, Table, Unavailable, documents
+
+LIMITATIONS = Path(__file__).parents[3] / "docs/reference/limitations.md"
+SEARCH_SEEDS = 20
+
+LOCAL = {
+    *(f"Changes.{name}" for name in ("only", "take", "take_keys")),
+    *(f"Database.{name}" for name in ("clone", "fingerprint", "is_strong", "ring", "target")),
+    *(f"Database.{name}" for name in ("time_ms", "token", "wait_for_restore")),
+    *("Records.take_batch", "Transactions.use_nodes"),
+}
+"""They send no request of their own."""
+FOR_OPERATORS = {
+    *(f"Database.{verb}_region" for verb in ("add", "evict", "init", "remove")),
+    *("Database.change_members", "Transactions.move_table", "Transactions.convert_grants"),
+    *("Database.configure_log", "Database.load_report", "Database.repair"),
+    *("Security.read_audit", "Security.verify_audit", "Transactions.maintain"),
+}
+"""They change the members or the data's layout, need particular nodes, or never return."""
+REFUSED = {
+    "siblings": {"counter", "map", "set"},
+    "lww": {"counter", "map", "set"},
+    "crdt": {"put", "batch_put", "batch_writer", "update", "memoize"},
+}
+"""The methods of `Table` that a conflict rule does not have."""
+
+
+@pytest.mark.slow
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize("seed", [0, 3, 7, 10, 11, 13])
+def test_faults_in_a_row_fail_no_call(seed):
+    AvailabilityScenario(seed).run()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_a_planted_bug_fails_calls(name, record_property):
+    mutation, step, error = MUTATIONS[name]
+    for seed in (mutation.seed, *range(SEARCH_SEEDS)):
+        plan = draw_plan(seed)._replace(kinds=(step.kind,), steps=(step,) * 3)
+        try:
+            with apply_mutation(mutation):
+                AvailabilityScenario(seed, plan=plan).run()
+        except Unavailability as found:
+            if any(error in str(each.error) for each in found.failed):
+                break
+    else:
+        pytest.fail(f"no seed detects that {name}")
+    AvailabilityScenario(seed, plan=plan).run()
+    if seed != mutation.seed:
+        record_property("advice", f"to skip the search, set the seed of {name!r} to {seed}")
+
+
+def list_public_methods():
+    """Return the methods of the exported classes that make requests, and of documents."""
+    classes = [getattr(dynamo_client, name) for name in dynamo_client.__all__]
+    classes = [each for each in [*classes, *vars(documents).values()] if inspect.isclass(each)]
+    for owner in dict.fromkeys(classes):
+        methods = dict(inspect.getmembers(owner, inspect.isfunction))
+        is_remote = any(map(inspect.iscoroutinefunction, methods.values()))
+        is_public = owner.__name__ in dynamo_client.__all__ or issubclass(owner, documents.Part)
+        # `Client` only forwards to a `Database`, and `Part` is abstract.
+        if is_public and is_remote and owner not in (dynamo_client.Client, documents.Part):
+            yield from ((owner, name, it) for name, it in methods.items() if name[0] != "_")
+
+
+@pytest.mark.slow
+def test_the_scenario_makes_every_public_call_on_every_kind_of_table(monkeypatch):
+    methods, made, by_kind = [*list_public_methods()], set(), {}
+
+    def name_method(owner, method):
+        is_inherited = method.__qualname__.startswith(("Part.", "Maximum."))
+        return method.__qualname__ if is_inherited else f"{owner.__name__}.{method.__name__}"
+
+    def record(name, method):
+        @wraps(method)
+        def call(*arguments, **options):
+            made.add(name)
+            return method(*arguments, **options)
+
+        return call
+
+    async def scenario(_, db):
+        for kind in [kind for kind in KINDS if kind != "restricted"]:  # the same calls
+            await store_items(db, kind)
+            made.clear()
+            for number, call in enumerate(build_calls(db, kind).values()):
+                await call(f"new {number}" if kind == "cluster" else STORED_KEYS[0])
+            by_kind[kind] = {*made}
+
+    for owner, name, method in methods:
+        monkeypatch.setattr(owner, name, record(name_method(owner, method), method))
+    build_simulation(0, draw_plan(0)._replace(kinds=(*KINDS,))).run(scenario)
+
+    public = {name_method(owner, method) for owner, _, method in methods}
+    assert public - set().union(*by_kind.values()) - LOCAL == FOR_OPERATORS
+    assert public >= LOCAL
+    assert {*get_args(ConflictRule)} <= {*KINDS}
+    for rule, refused in REFUSED.items():
+        of_tables = {name for owner, name, _ in methods if owner is Table}
+        assert {name for name in of_tables if f"Table.{name}" not in by_kind[rule]} == refused
+
+
+def test_the_manual_states_the_rule_and_its_exceptions():
+    section = LIMITATIONS.read_text().split("### Calls that a tolerated fault can fail\n")[1]
+    rule, *entries = re.sub(r"\n +", " ", section.split("\n#")[0]).split("\n- ")
+    assert f"{HEALTHY_SHARE * 100:.0f} % of its timeout" in " ".join(rule.split())
+    for entry, exception in zip(entries, EXCEPTIONS, strict=True):
+        assert entry.startswith(exception.manual)
+        assert "`OutcomeUnknown`" in entry
+
+
+TIMEOUT = Failure(Code.DEADLINE_EXCEEDED, "no response")
+UNKNOWN = OutcomeUnknown(TIMEOUT, "id")
+
+
+@pytest.mark.parametrize(
+    ("call", "from_ms", "error", "second_fault_ms", "is_excused"),
+    [
+        ("lww put", 1000, UNKNOWN, 0, False),
+        ("lww put", 1000, UNKNOWN, 250, False),
+        ("lww put", 1000, UNKNOWN, 251, True),
+        ("lww put", 1600, UNKNOWN, 251, False),
+        ("crdt counter add", 1030, UNKNOWN, 0, True),
+        ("crdt counter add", 1031, UNKNOWN, 0, False),
+        ("crdt counter add", 1000, Unavailable(TIMEOUT), 0, False),
+    ],
+)
+def test_what_excuses_a_failure(call, from_ms, error, second_fault_ms, is_excused):
+    checker = Checker(timeout_ms=1000)
+    checker.faults += [
+        Fault("kill", "n1", 1000),
+        Fault("pause", "n2", 1500, 1500 + second_fault_ms),
+    ]
+    failed = FailedCall(call, "volley", from_ms, from_ms + 100, error)
+    assert bool(checker.find_excuse(failed)) == is_excused

@@ -1,0 +1,1 @@
+"""The `availability` scenario of `make sim`: a fault that the cluster tolerates fails no call."""
