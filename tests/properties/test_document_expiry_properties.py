@@ -17,7 +17,12 @@ from dynamo.model.causal_history import Dot
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Actor, Stamp
 from dynamo.records.codec import decode_document_value, decode_record, encode_record, live_payloads
-from dynamo.records.expiry import align_expiries, evaluation_time_ms, extend_expiries
+from dynamo.records.expiry import (
+    align_expiries,
+    evaluation_time_ms,
+    extend_expiries,
+    find_last_expiry_ms,
+)
 from dynamo.records.record import (
     EMPTY_RECORD,
     Record,
@@ -166,6 +171,7 @@ def test_no_entry_expires_while_any_replica_keeps_the_document_alive(moves: list
     assert model.shown(0) == expected
     saved = list_live_values(model.records[0], "crdt", model.now_ms)
     assert saved.expiries_ms == ((until_ms,) if expected else ())
+    assert not expected or find_last_expiry_ms(model.records[0]) == until_ms, "as a page has it"
 
 
 @given(busy, busy, waits)

@@ -11,10 +11,18 @@ from hypothesis import strategies as st
 from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.inputs.records import Record, read_records
 from dynamo.toolkit.inputs.source import open_source
+from dynamo.toolkit.terminal import escape_controls
 from dynamo_client.transfer.csv_format import parse_cells
 from dynamo_client.transfer.formats import ExportFormat, convert
 from dynamo_client.transfer.parquet_format import parquet_rows, parse_columns
-from dynamo_client.transfer.rows import Row, format_line, parse_line, parse_record
+from dynamo_client.transfer.rows import (
+    Row,
+    build_record,
+    format_line,
+    parse_line,
+    parse_record,
+    to_json_values,
+)
 
 SAID = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text(),
@@ -47,6 +55,19 @@ def test_json_line_round_trips(row: Row) -> None:
 def test_json_values_are_exported_as_json(key: str, names: list[str]) -> None:
     line = format_line(Row(key.encode(), b"", tuple(map(msgpack.packb, names))))
     assert json.loads(line) == {"key": key, "values": names}
+
+
+@given(ROWS)
+def test_a_line_escapes_only_control_characters(row: Row) -> None:
+    text = escape_controls(json.dumps(build_record(row), ensure_ascii=False))
+    assert format_line(row) == f"{text}\n".encode()
+
+
+@given(SAID.map(msgpack.packb))
+def test_a_value_is_exported_as_json_exactly_if_json_preserves_it(payload: bytes) -> None:
+    value = msgpack.unpackb(payload, strict_map_key=False)
+    again = json.loads(json.dumps(value), parse_constant=str)
+    assert (to_json_values([payload]) is not None) == (msgpack.packb(again) == payload)
 
 
 @pytest.mark.slow

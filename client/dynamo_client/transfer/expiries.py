@@ -1,10 +1,8 @@
 """Read an item together with its expiry times from a quorum of its replicas.
 
-Scan pages carry no expiry times, and their format is fixed for old clients
-(design/backups.md#imports-and-exports).
-
-This costs one extra request per item. Reading the times from a snapshot instead would keep an
-export and a backup from running together.
+A scan's page has one expiry time per item, and none from a node before protocol 12. An export
+therefore reads an item again if it has siblings or came without its time. Reading the times from a
+snapshot instead would keep an export and a backup from running together.
 """
 
 from typing import NamedTuple

@@ -19,6 +19,7 @@ from dynamo_client.transfer.rows import Row, format_line, parse_line
 
 STDIO = "-"
 """The file name that means stdin or stdout."""
+BUFFER_BYTES = 1 << 18
 
 
 class RowWriter(Protocol):
@@ -65,7 +66,7 @@ def open_export(
         raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)
     with translate_os_errors(name):
-        with partial_path(name).open("ab" if resume else "wb") as file:
+        with partial_path(name).open("ab" if resume else "wb", BUFFER_BYTES) as file:
             lines = JsonLinesWriter(file, format_row)
             with parquet_rows(file) if writes_parquet else nullcontext(lines) as rows:
                 yield rows

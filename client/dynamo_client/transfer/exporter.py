@@ -1,6 +1,7 @@
 """Write a table's items to a file, in key order and in bounded memory."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 
 from dynamo.model.keys import item_key
@@ -17,7 +18,12 @@ from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.expiries import read_live_values, read_strong_expiry
 from dynamo_client.transfer.export_files import open_export, recover_last_row
-from dynamo_client.transfer.progress import CONCURRENT_ROWS, TRANSFER_TIMEOUT_MS, Progress
+from dynamo_client.transfer.progress import (
+    CONCURRENT_ROWS,
+    TRANSFER_TIMEOUT_MS,
+    Progress,
+    read_ahead,
+)
 from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.transactional import export_items
 
@@ -35,10 +41,14 @@ async def export_file(
     entries = reader.scan(after=recover_last_row(file) if resume else None)
     with open_export(file, resume=resume) as output:
         try:
-            while await entries.more():
-                for row in await reader.take_rows(entries):
-                    output.write(row)
-                    progress.add()
+            async with read_ahead(_read_pages(entries), 1) as pages:
+                async for page in pages:
+                    for first in range(0, len(page), CONCURRENT_ROWS):
+                        await asyncio.sleep(0)  # lets the request for the next page go out
+                        rows = await reader.build_rows(page[first : first + CONCURRENT_ROWS])
+                        for row in rows:
+                            output.write(row)
+                        progress.add(len(rows))
         finally:
             if reader.unknown_expiries:
                 warn(
@@ -46,6 +56,14 @@ async def export_file(
                     f"{reader.unknown_expiries:,} items were exported without their ttl, if they "
                     "have one; export again when all nodes are reachable and upgraded",
                 )
+
+
+async def _read_pages(entries: Entries) -> AsyncIterator[list[Entry]]:
+    while await entries.more():
+        page = []
+        while entries.ready:
+            page.append(entries.take())
+        yield page
 
 
 class _TableReader:
@@ -65,20 +83,28 @@ class _TableReader:
         table = self._db.table(name, MSGPACK if self._is_crdt else RAW)
         return table.scan(after=cursor, timeout_ms=TRANSFER_TIMEOUT_MS)
 
-    async def take_rows(self, entries: Entries) -> list[Row]:
-        """Complete some fetched entries, omitting those deleted or expired since the scan."""
-        taken = [entries.take() for _ in range(CONCURRENT_ROWS) if entries.ready]
-        rows = await asyncio.gather(*map(self._read_row, taken))
+    async def build_rows(self, entries: list[Entry]) -> list[Row]:
+        """Return the rows, without those that a second read finds deleted or expired."""
+        again = await asyncio.gather(*map(self._read_row, filter(_lacks_expiries, entries)))
+        rows = [
+            again.pop(0)
+            if _lacks_expiries(entry)
+            else self._add_expiries(self._build_row(entry), (entry._expiry_ms,))
+            for entry in entries
+        ]
         found = [row for row in rows if row is not None]
         if self._config.codec in (None, MSGPACK.name):
             return found
         return [row._replace(payloads=tuple(map(ExactBytes, row.payloads))) for row in found]
 
-    async def _read_row(self, entry: Entry) -> Row | None:
+    def _build_row(self, entry: Entry) -> Row:
         values = entry.values
         if self._is_crdt:
             values = [MSGPACK.encode(_sets_to_lists(document)) for document in values]
-        row = Row(entry.key, entry.sort_key, tuple(values))
+        return Row(entry.key, entry.sort_key, tuple(values))
+
+    async def _read_row(self, entry: Entry) -> Row | None:
+        row = self._build_row(entry)
         if isinstance(entry, StrongEntry):
             return await self._read_strong_row(row, entry.version)
         live = await read_live_values(self._db, self._config, self._build_key(row))
@@ -114,6 +140,11 @@ class _TableReader:
     def _build_key(self, row: Row) -> ItemKey:
         partition = partition_of(token_of(self._config.id, row.key), self._db.ring().partitions)
         return item_key(partition, self._config.id, row.key, row.sort_key)
+
+
+def _lacks_expiries(entry: Entry) -> bool:
+    """A page has only the expiry of an item's last sibling, and none before protocol 12."""
+    return len(entry.values) > 1 or not entry._expiry_ms
 
 
 def _sets_to_lists(document: Any) -> Any:

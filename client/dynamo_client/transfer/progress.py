@@ -1,7 +1,8 @@
 """Progress, retries and concurrency shared by export, import, snapshot and restore."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import asynccontextmanager
 from inspect import isawaitable
 from typing import Any, TypeVar
 
@@ -67,3 +68,34 @@ async def run_concurrently(coroutines: Iterable[Coroutine[Any, Any, object]]) ->
                 group.create_task(coroutine)
     except ExceptionGroup as failed:
         raise failed.exceptions[0] from None
+
+
+@asynccontextmanager
+async def read_ahead(source: AsyncIterable[T], count: int) -> AsyncIterator[AsyncIterator[T]]:
+    """Iterate over `source` in a task that runs up to `count` items ahead of the caller.
+
+    Its error is raised after the items that preceded it. Leaving the block ends the task.
+    """
+    ready, room = asyncio.Queue[tuple[T] | None](count + 1), asyncio.Semaphore(count)
+
+    async def produce() -> None:
+        try:
+            await room.acquire()
+            async for item in source:
+                ready.put_nowait((item,))
+                await room.acquire()
+        finally:
+            ready.put_nowait(None)
+
+    async def consume() -> AsyncIterator[T]:
+        while taken := await ready.get():
+            room.release()
+            yield taken[0]
+        await producer
+
+    producer = asyncio.create_task(produce())
+    try:
+        yield consume()
+    finally:
+        producer.cancel()
+        await asyncio.gather(producer, return_exceptions=True)

@@ -18,6 +18,8 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 from uuid import UUID
 
+import msgspec
+
 from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.inputs.json_files import parse_json
@@ -58,7 +60,15 @@ class Row(NamedTuple):
 
 def format_line(row: Row) -> bytes:
     """Return the row as a line of JSON, with its newline."""
-    return escape_controls(json.dumps(build_record(row), ensure_ascii=False)).encode() + b"\n"
+    return format_record(build_record(row))
+
+
+def format_record(record: Record) -> bytes:
+    """Return a line of JSON in UTF-8, with its control characters escaped."""
+    line = json.dumps(record)  # over twice as fast, and the same unless it escapes a character
+    if "\\u" in line:
+        line = escape_controls(json.dumps(record, ensure_ascii=False))
+    return line.encode() + b"\n"
 
 
 def parse_line(line: bytes) -> Row:
@@ -184,8 +194,11 @@ def _build_typed_values(payloads: Sequence[bytes]) -> list[Any] | None:
 
 
 def _through_json(values: list[Any]) -> list[Any]:
-    """Write and parse the values at the depth that they have in a record."""
-    return list(parse_json(json.dumps([values], allow_nan=False))[0])
+    """Write and parse the values at the depth that they have in a record.
+
+    msgspec is faster than `json`, and writes what JSON lacks as other values instead of raising.
+    """
+    return list(parse_json(msgspec.json.encode([values]).decode())[0])
 
 
 def _parse_expiries(field: object, siblings: int) -> tuple[int, ...]:

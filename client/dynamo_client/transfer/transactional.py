@@ -3,7 +3,6 @@
 Items are read and written one at a time like any client's, so indexes and the stream follow.
 """
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +12,6 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.inputs.errors import warn
 from dynamo.toolkit.inputs.json_files import parse_json
 from dynamo.toolkit.process.files import write_atomically
-from dynamo.toolkit.terminal import escape_controls
 from dynamo.transactions.dynamodb.stored_items import Checked, MalformedItem
 from dynamo.transactions.expiry import check_expiry
 from dynamo.transactions.table_model import DynamoDBModel, TableModel
@@ -30,7 +28,7 @@ from dynamo_client.transfer.formats import choose_format
 from dynamo_client.transfer.import_report import ImportReport
 from dynamo_client.transfer.latest_writes import write_each
 from dynamo_client.transfer.progress import Progress, retry_transient
-from dynamo_client.transfer.rows import Row, format_line, parse_line
+from dynamo_client.transfer.rows import Row, format_line, format_record, parse_line
 
 MALFORMED_SHOWN = 10
 
@@ -142,8 +140,7 @@ def _build_row(model: TableModel, record: Record) -> Row:
 
 
 def format_item(row: Row) -> bytes:
-    line = json.dumps({"Item": MSGPACK.decode(row.payloads[0])}, ensure_ascii=False)
-    return escape_controls(line).encode() + b"\n"
+    return format_record({"Item": MSGPACK.decode(row.payloads[0])})
 
 
 def _order_path(file: str) -> Path:

@@ -39,7 +39,8 @@ def parse_json(text: str | bytes, *, exact_numbers: bool = False) -> Any:
         value = json.loads(text, parse_float=_parse_decimal if exact_numbers else None)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
-    _check_depth(value, len(text))
+    if isinstance(text, bytes) or text.count("[") + text.count("{") > DEPTH_MAX:
+        _check_depth(value, len(text))
     return value
 
 

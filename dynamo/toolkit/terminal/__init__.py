@@ -12,7 +12,7 @@ def escape_controls(text: str) -> str:
 
     Tabs and line endings are kept. The output of `json.dumps` stays valid and equal as JSON.
     """
-    return _CONTROLS.sub(_escape, text)
+    return text if text.isprintable() else _CONTROLS.sub(_escape, text)
 
 
 def _escape(match: re.Match[str]) -> str:

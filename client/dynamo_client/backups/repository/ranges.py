@@ -23,15 +23,21 @@ from dynamo_client.backups.snapshots.merger import Copies, Merger
 from dynamo_client.backups.snapshots.runs import Area, KeyRun
 from dynamo_client.backups.snapshots.views import ViewReader
 from dynamo_client.database import Database
+from dynamo_client.transfer.progress import read_ahead
 
 BATCH_BYTES = 1 << 20
 """Records handed to the writing thread at once."""
+BATCHES_AHEAD = 4
+"""Batches read while that thread compresses a part. Raising it: more memory."""
 FETCHED_KEYS = 2048
 """Changed keys of several partitions that are collected before they are fetched."""
 PARTITIONS_AHEAD = 3
 """Partitions that the nodes list at once. Raising it: more memory, and more nodes at work."""
 NUMBERS_PER_PARTITION = 1_000_000
 """A range numbers its parts from its first partition times this."""
+
+_Merged = tuple[ItemKey, bytes, int]
+"""A key, its merged record, and its Merkle hash."""
 
 
 @dataclass(frozen=True)
@@ -168,20 +174,24 @@ class RangeBackup:
 
     async def _store(self, items: Copies, entries: Iterator[Row]) -> None:
         """Replace the parent's items that have these index entries."""
-        merger, batch, size = self._job.merger, list[tuple[ItemKey, bytes, int]](), 0
         await asyncio.to_thread(self._writer.begin, entries)
+        async with read_ahead(self._build_batches(items), BATCHES_AHEAD) as batches:
+            async for batch in batches:
+                await asyncio.to_thread(self._writer.write, batch)
+                self._report(len(batch))
+        await asyncio.to_thread(self._writer.remove_before, None)
+
+    async def _build_batches(self, items: Copies) -> AsyncIterator[list[_Merged]]:
+        merger, batch, size = self._job.merger, list[_Merged](), 0
         async for key, copies in items:
             if (record := merger.build_record(key, copies)) is None:
                 continue
             batch.append((key, record, merger.hash_item(key, copies, record)))
             size += len(key) + len(record)
             if size >= BATCH_BYTES:
-                await asyncio.to_thread(self._writer.write, batch)
-                self._report(len(batch))
+                yield batch
                 batch, size = [], 0
-        await asyncio.to_thread(self._writer.write, batch)
-        await asyncio.to_thread(self._writer.remove_before, None)
-        self._report(len(batch))
+        yield batch
 
 
 class _ChangeWriter:
@@ -200,7 +210,7 @@ class _ChangeWriter:
     def begin(self, entries: Iterator[Row]) -> None:
         self._entries, self._next = entries, next(entries, None)
 
-    def write(self, records: list[tuple[ItemKey, bytes, int]]) -> None:
+    def write(self, records: list[_Merged]) -> None:
         for key, record, hashed in records:
             self.remove_before(key)
             known = self._take_entry() if self._next and self._next[0] == key else b""

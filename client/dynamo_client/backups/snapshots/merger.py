@@ -4,9 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
-from heapq import merge as merge_sorted
-from itertools import groupby
-from operator import itemgetter
 
 from dynamo.config import ConflictRule, TableConfig
 from dynamo.errors import CorruptData
@@ -49,16 +46,22 @@ class Merger:
 
     async def read_runs(self, views: ViewReader, runs: Sequence[SortedRun]) -> Copies:
         while True:
-            empty = [run for run in runs if run.has_more and run.last is None]
-            await asyncio.gather(*(run.read(views) for run in empty))
+            # Pages end at different keys. Reading only the empty runs would use one node at a time.
+            await asyncio.gather(*(run.read(views) for run in runs if run.is_low))
             waiting = [run for run in runs if run.last is not None]
             if not waiting:
                 return
             # Stop at the earliest page end: later keys may have copies that are not read yet.
             upto = min((run.last for run in waiting if run.has_more and run.last), default=None)
-            taken = (self._take(views, run, upto) for run in waiting)
-            for key, copies in groupby(merge_sorted(*taken, key=itemgetter(0)), itemgetter(0)):
-                yield key, [*dict.fromkeys(record for _, record in copies)]
+            items: dict[ItemKey, list[bytes]] = {}
+            for run in waiting:
+                for key, record in self._take(views, run, upto):
+                    if (copies := items.get(key)) is None:
+                        items[key] = [record]
+                    elif record not in copies:
+                        copies.append(record)
+            for key in sorted(items):
+                yield key, items[key]
 
     def build_record(self, key: ItemKey, copies: Sequence[bytes]) -> bytes | None:
         """Return None for an item that the snapshot leaves out. Raises CorruptData."""

@@ -1,8 +1,10 @@
 """Sorted runs of the records in one node's view."""
 
+from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice
+from operator import itemgetter
 from typing import NamedTuple
 
 from dynamo.messages.snapshot import FETCH_SNAPSHOT, MARKER_SUFFIX, SNAPSHOT_PAGE
@@ -25,23 +27,30 @@ class SortedRun:
 
     def __init__(self, area: Area) -> None:
         self.area, self.has_more = area, True
-        self._rows: deque[tuple[ItemKey, bytes]] = deque()
+        self._rows: list[tuple[ItemKey, bytes]] = []
+        self._page_rows = 0
 
     @property
     def last(self) -> ItemKey | None:
         """The last buffered key, or None."""
         return self._rows[-1][0] if self._rows else None
 
+    @property
+    def is_low(self) -> bool:
+        """Whether another page follows, and at most half of the last one is left."""
+        return self.has_more and 2 * len(self._rows) <= self._page_rows
+
     async def read(self, views: ViewReader) -> None:
         """Buffer the next page that has records."""
-        while self.has_more and not self._rows:
+        kept = len(self._rows)
+        while self.has_more and len(self._rows) == kept:
             self.has_more = await self._read_page(views)
+        self._page_rows = len(self._rows) - kept
 
     def take_through(self, key: ItemKey | None) -> list[tuple[ItemKey, bytes]]:
         """Remove and return the buffered records up to and including `key` (None: all)."""
-        taken = []
-        while self._rows and (key is None or self._rows[0][0] <= key):
-            taken.append(self._rows.popleft())
+        end = len(self._rows) if key is None else bisect_right(self._rows, key, key=itemgetter(0))
+        taken, self._rows = self._rows[:end], self._rows[end:]
         return taken
 
     async def _read_page(self, views: ViewReader) -> bool:
@@ -59,14 +68,10 @@ class RangeRun(SortedRun):
     async def _read_page(self, views: ViewReader) -> bool:
         page = await views.page(self.area.node, self._after, self._until)
         if page is not None and page.items:
-            start = len(self.area.prefix)
-            self._rows.extend(
-                (ItemKey(key[start:]), record)
-                for key, record in page.items
-                if record
-                or len(key) - start > ITEM_KEY_BYTES_MIN
-                or not key.endswith(MARKER_SUFFIX)
-            )
+            rows: Sequence[tuple[ItemKey, bytes]] = page.items
+            if start := len(self.area.prefix):
+                rows = [(ItemKey(key[start:]), record) for key, record in rows]
+            self._rows += [row for row in rows if row[1] or not _is_marker(row[0])]
             self._after = page.items[-1][0]
         return page is not None and not page.last
 
@@ -86,3 +91,7 @@ class KeyRun(SortedRun):
         found = [(self._keys.popleft(), record) for _, record in page.items]
         self._rows.extend(row for row in found if row[1])
         return bool(self._keys)
+
+
+def _is_marker(key: ItemKey) -> bool:
+    return len(key) <= ITEM_KEY_BYTES_MIN and key.endswith(MARKER_SUFFIX)
