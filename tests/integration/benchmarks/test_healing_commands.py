@@ -115,6 +115,15 @@ def test_a_steady_load_is_measured_through_every_event(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_an_export_and_a_backup_are_compared_with_a_scan(tmp_path: Path) -> None:
+    options = "--bulk-reads", "transactional", "--keys", "300", "--rounds", "1", "--json"
+    done = run_bench(tmp_path, "recovery", *options)
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    assert min(report["transactional_export_ratio"], report["transactional_backup_ratio"]) > 0
+    assert done.returncode == (not report["holds"])
+
+
 def test_nodes_serve_a_strong_table_that_was_filled_offline(tmp_path: Path) -> None:
     done = run_bench(tmp_path, "large", "--strong", "--keys", "5000", "--json")
     assert done.returncode == 0, done.stderr

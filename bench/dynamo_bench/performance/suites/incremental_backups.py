@@ -6,11 +6,12 @@ The cost is the CPU time of the client and the nodes. All backups use one proces
 import asyncio
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
@@ -62,23 +63,30 @@ async def _measure_kind(directory: Path, kind: str, keys: int, value_bytes: int)
                 raise CannotMeasure(f"the backup has {made.changes:,} of {written:,} changes")
             return Cost(read_cpu_s(pids) - cpu_s, time.perf_counter() - started_s)
 
-        if kind == "transactional":
-            await db.transactions.create_table(TABLE)
-        else:
-            await db.create_table(TABLE, conflict_rule="siblings" if kind == "plain" else kind)
-        await _write(db, kind, range(keys), value_bytes)
+        draw_value = partial(os.urandom, value_bytes)
+        await create_table(db, kind)
+        await write_items(db, kind, range(keys), draw_value)
         await back_up("warm-up", keys)  # Otherwise the load's checkpoint would count as backup.
         costs = [await back_up("backups", keys)]
         for _, share, _ in STEPS:
             numbers = Random(0).sample(range(keys), round(share * keys))
-            await _write(db, kind, numbers, value_bytes)
+            await write_items(db, kind, numbers, draw_value)
             costs.append(await back_up("backups", len(numbers)))
         return costs
 
 
-async def _write(db: Database, kind: str, numbers: Sequence[int], value_bytes: int) -> None:
+async def create_table(db: Database, kind: str) -> None:
+    if kind == "transactional":
+        await db.transactions.create_table(TABLE)
+    else:
+        await db.create_table(TABLE, conflict_rule="siblings" if kind == "plain" else kind)
+
+
+async def write_items(
+    db: Database, kind: str, numbers: Sequence[int], draw_value: Callable[[], Any]
+) -> None:
     async def put_batch(start: int) -> None:
-        writes = [(f"k{n}", os.urandom(value_bytes)) for n in numbers[start : start + BATCH_ITEMS]]
+        writes = [(f"k{n}", draw_value()) for n in numbers[start : start + BATCH_ITEMS]]
         results: Sequence[object]
         if kind == "crdt":
             puts = (db.table(TABLE).map(key).register("v").put(value) for key, value in writes)

@@ -29,11 +29,20 @@ from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.load import Load
 from dynamo_bench.harness.measure import LatencyStats
-from dynamo_bench.harness.options import Directory, Json, Rounds, Seconds, ValueBytes
+from dynamo_bench.harness.options import (
+    Directory,
+    Json,
+    Rounds,
+    Seconds,
+    ValueBytes,
+    parse_choices,
+    refuse_options,
+)
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
-from dynamo_bench.performance.suites.incremental_backups import measure_incremental
+from dynamo_bench.performance.suites.bulk_reads import measure_bulk_reads
+from dynamo_bench.performance.suites.incremental_backups import KINDS, measure_incremental
 from dynamo_client import RAW, Database, backups, connect
 
 LOAD_KEYS, IN_FLIGHT, BATCH_ITEMS = 20_000, 64, 100
@@ -63,12 +72,25 @@ def recovery(
         ),
     ] = False,
     as_json: Json = False,
+    bulk_reads: Annotated[
+        str | None,
+        typer.Option(
+            metavar="KIND[,…]",
+            help="Instead, compare the rates of `dynamo export` and a full backup with a scan's, "
+            f"for these table kinds: {', '.join(KINDS)}.",
+        ),
+    ] = None,
 ) -> None:
     """Measure continuous backup: its lag and precision, puts with it, and the speed of restores.
 
     The restored items come from the log, not from a backup. Exits with 1 if a figure misses its
     limit, so run it on an idle machine.
     """
+    if bulk_reads is not None:
+        refuse_options(context, ("incremental", "seconds"), "does not apply to --bulk-reads")
+        kinds = parse_choices(bulk_reads, KINDS, "--bulk-reads")
+        measuring = measure_bulk_reads(directory, kinds, keys, value_bytes, rounds)
+        _finish(*uvloop.run(measuring), as_json)
     if incremental:
         for name in ("rounds", "seconds"):
             if (source := context.get_parameter_source(name)) and source.name != "DEFAULT":
