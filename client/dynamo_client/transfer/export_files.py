@@ -12,14 +12,13 @@ from typing import BinaryIO, Protocol
 
 from dynamo.errors import InvalidRequest
 from dynamo.toolkit.inputs.source import RECORD_CHARS_MAX
-from dynamo.toolkit.process.files import sync_file, sync_path
+from dynamo.toolkit.process.files import open_large_file, sync_file, sync_path
 from dynamo_client.transfer.formats import choose_format, convert
 from dynamo_client.transfer.parquet_format import parquet_rows
 from dynamo_client.transfer.rows import Row, format_line, parse_line
 
 STDIO = "-"
 """The file name that means stdin or stdout."""
-BUFFER_BYTES = 1 << 18
 
 
 class RowWriter(Protocol):
@@ -66,7 +65,7 @@ def open_export(
         raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)
     with translate_os_errors(name):
-        with partial_path(name).open("ab" if resume else "wb", BUFFER_BYTES) as file:
+        with open_large_file(partial_path(name), append=resume) as file:
             lines = JsonLinesWriter(file, format_row)
             with parquet_rows(file) if writes_parquet else nullcontext(lines) as rows:
                 yield rows
@@ -101,7 +100,7 @@ def _publish(name: str) -> None:
     if form.needs_conversion:
         converted = Path(f"{name}.converting")
         try:
-            with partial_path(name).open("rb") as source, converted.open("wb") as target:
+            with partial_path(name).open("rb") as source, open_large_file(converted) as target:
                 convert(source, target, form)
                 sync_file(target)
             converted.rename(name)

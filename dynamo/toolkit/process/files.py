@@ -1,6 +1,7 @@
 """Directory locks, and atomic file operations that survive a power loss and raise OSError."""
 
 import errno
+import io
 import os
 import secrets
 import sys
@@ -8,10 +9,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 if sys.platform != "win32":
     import fcntl
+
+UNSYNCED_BYTES = 4 << 20
+"""Written to a large file between syncs. Raising it: each sync delays other processes' longer."""
+BUFFER_BYTES = 256 << 10
 
 
 def write_atomically(file: Path, text: str) -> None:
@@ -56,6 +61,26 @@ def create_directory(directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     for path in missing:
         sync_path(path.parent)
+
+
+def open_large_file(file: Path, *, append: bool = False) -> BinaryIO:
+    """Open a file for writing, and sync it as it grows. The caller must still sync its end.
+
+    A single sync of all of it would stall the log of a node that uses the same disk.
+    """
+    return io.BufferedWriter(_SyncingFile(file, "a" if append else "w"), BUFFER_BYTES)
+
+
+class _SyncingFile(io.FileIO):
+    _unsynced_bytes = 0
+
+    def write(self, data: Any, /) -> int:
+        written = super().write(data)
+        self._unsynced_bytes += written
+        if self._unsynced_bytes >= UNSYNCED_BYTES:
+            self._unsynced_bytes = 0
+            os.fsync(self.fileno())
+        return written
 
 
 def sync_file(file: BinaryIO) -> None:

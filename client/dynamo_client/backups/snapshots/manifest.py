@@ -30,7 +30,7 @@ from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.model.types import ItemKey
 from dynamo.toolkit.inputs.json_files import check_json_size, read_json
-from dynamo.toolkit.process.files import create_private_file, sync_file, sync_path
+from dynamo.toolkit.process.files import create_private_file, open_large_file, sync_file, sync_path
 from dynamo_client.backups.regions.scope import Scope
 
 FORMAT, PLAIN_KEYS_FORMAT, ENCRYPTED_FORMAT = 1, 2, 3
@@ -122,7 +122,7 @@ def new_snapshot(
         shutil.rmtree(partial, ignore_errors=True)  # left by an interrupted run
         partial.mkdir(parents=True)
         try:
-            with (partial / RECORDS).open("wb") as file:
+            with open_large_file(partial / RECORDS) as file:
                 records = RecordWriter(file, keyring)
                 yield records
                 records.flush()

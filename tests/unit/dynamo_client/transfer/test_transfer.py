@@ -3,10 +3,12 @@
 import csv
 import gzip
 import json
+import os
 import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from decimal import Decimal
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -21,10 +23,11 @@ from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED
 from dynamo.messages.query import collect_expiries
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
 from dynamo.records.expiry_times import NEVER
+from dynamo.toolkit.process.files import UNSYNCED_BYTES
 from dynamo_client import MSGPACK, Database, connect
 from dynamo_client.backups import export_table, import_table
 from dynamo_client.transfer import export_files
-from dynamo_client.transfer.rows import Row, format_line, parse_line
+from dynamo_client.transfer.rows import ExactBytes, Row, format_line, parse_line
 
 TYPED = {
     ("shirt", 2): [Decimal("19.90"), UUID(int=1), datetime(2030, 1, 2, tzinfo=UTC)],
@@ -249,6 +252,14 @@ def test_the_directory_is_synced_after_the_rename(
     monkeypatch.setattr(export_files, "sync_path", lambda path: synced.extend(path.iterdir()))
     write_export(file, [])
     assert synced == [file]
+
+
+def test_a_large_export_is_synced_as_it_grows(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = [0]
+    monkeypatch.setattr(os, "fsync", lambda descriptor: sizes.append(os.fstat(descriptor).st_size))
+    written = write_export(file, [Row(b"k", b"", (ExactBytes(b"v" * 500_000),))] * 20)
+    assert len(written) == max(sizes) > 2 * UNSYNCED_BYTES
+    assert max(b - a for a, b in pairwise(sizes)) < UNSYNCED_BYTES + 600_000
 
 
 def test_typed_values_are_printed_as_text() -> None:
