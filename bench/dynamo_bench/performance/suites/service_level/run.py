@@ -6,6 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from statistics import median
+from tempfile import mkdtemp
 from typing import NamedTuple
 
 from dynamo_bench.chaos.operator import CommandFailed, Operator
@@ -145,7 +146,8 @@ class _Events:
 
     async def _lose_disk(self) -> None:
         await self._kill()
-        await asyncio.to_thread(self._failing.wipe)
+        # Freeing its blocks would burden the disk that the other nodes use too.
+        self._failing.directory.rename(mkdtemp(dir=self._nodes.directory))
         await self._restart()
 
     async def _join(self) -> None:
