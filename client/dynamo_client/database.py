@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import Code, Failure, InvalidRequest, Unavailable, UnknownTable
+from dynamo.errors import Code, DeadlineExceeded, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.messages.admin.commands import AddRegion, EvictRegion, InitRegion, RemoveRegion
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.membership import (
@@ -493,7 +493,15 @@ class Database:
         deadline_ms = self._operations.deadline_ms(self._choose_timeout_ms(timeout_ms))
         if place.table.is_strong:
             return await strong_outcome(self._operations, place, operation, deadline_ms)
-        return await self._operations.outcome(place, operation, deadline_ms)
+        router = self._operations.router
+        began_ms = router.calls.now_ms()
+        try:
+            return await self._operations.outcome(place, operation, deadline_ms)
+        except DeadlineExceeded:
+            # A coordinator waits for a silent owner until the deadline, so any delay is too much.
+            if any(peer.progress_ms > began_ms for peer in router.links.peers.values()):
+                return "unknown"
+            raise
 
     async def ping(self, *tables: str, timeout_ms: float | None = None) -> bool:
         """Return True if the cluster can serve now, and otherwise raise Unavailable.

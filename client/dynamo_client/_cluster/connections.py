@@ -5,8 +5,8 @@
       └─────────────────────────────────────┘
 
 A short-lived link is redialed only after the backoff, to avoid a tight loop against a node that
-accepts connections and then closes them. When a node shuts down, the backoff of the others ends: in
-a rolling restart, the previous node has just returned.
+accepts connections and then closes them. When a node shuts down or a stable link is lost, the
+backoff of the others ends: in a rolling restart, the previous node has just returned.
 """
 
 import asyncio
@@ -407,7 +407,7 @@ class ConnectionPool:
         peer.reason = "" if was_stable and self.is_kept(peer.node) else cause
         if peer.is_undecided:
             self._undecided.add(peer.node)
-        if cause.endswith(SHUTTING_DOWN):
+        if was_stable or cause.endswith(SHUTTING_DOWN):
             self._redial_others(peer)
         self._listener.on_link_lost(peer, cause)
         self._notify()

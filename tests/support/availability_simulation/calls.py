@@ -128,9 +128,9 @@ async def _lock(table: Any, key: str) -> None:
         await lock.release()
 
 
-async def _ask_outcome(db: Database, table: str, key: str) -> None:
+async def ask_outcome(db: Database, table: str, key: str) -> str:
     id, operation = db.view().by_name[table].id, db._operations.new_operation(0)
-    await db.outcome(encode_operation(id, key.encode(), b"", operation))
+    return await db.outcome(encode_operation(id, key.encode(), b"", operation))
 
 
 def _build_reads(db: Database, table: Any) -> Calls:
@@ -189,7 +189,7 @@ def _build_plain(name: str, db: Database) -> Calls:
         "cached get": db.table(name, cache=ReadCache("100ms")).get,
         "memoize": partial(_memoize, table),
         "session": use_session,
-        "outcome": partial(_ask_outcome, db, name),
+        "outcome": partial(ask_outcome, db, name),
     }
 
 
@@ -205,7 +205,7 @@ def _build_documents(db: Database) -> Calls:
         **_build_reads(db, table),
         **_build_deletes(table),
         **_build_touches(table),
-        "outcome": partial(_ask_outcome, db, "crdt"),
+        "outcome": partial(ask_outcome, db, "crdt"),
         "atomic": change_atomically,
         "counter add": lambda key: table.counter(f"counter {key}").add(1),
         "counter get": lambda key: table.counter(f"counter {key}").get(),
@@ -244,7 +244,7 @@ def _build_strong(db: Database) -> Calls:
         "create": lambda key: _allow_false_condition(table.put(key, 1, if_absent=True)),
         "compare and set": lambda key: _allow_false_condition(table.compare_and_set(key, 1, 1)),
         "prepare": table.prepare,
-        "outcome": partial(_ask_outcome, db, "strong"),
+        "outcome": partial(ask_outcome, db, "strong"),
         "cached get": db.strong("strong", cache=ReadCache("100ms")).get,
         "memoize": partial(_memoize, table),
         "lock": partial(_lock, table),
