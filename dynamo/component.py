@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.messages.events import Effect
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.pacing import Governor, Job, Pace
 
 
 class NeedsRepair(NamedTuple):
@@ -65,10 +66,6 @@ class Component:
 
     tag: int | None = None
     """The tag of its replica requests' ids, if any (dynamo.coordination.request_ids)."""
-    kind: str = ""
-    """Its name in the background throttle (dynamo.repair.throttle); empty if not throttled."""
-    share_min: float = 0.0
-    """The lowest share to which the throttle may slow it."""
     is_self_contained: bool = False
     """Whether its messages and timers leave the deadlines of all other components alone."""
 
@@ -122,9 +119,6 @@ class Component:
     def tables_changed(self) -> None:
         """Refresh what is derived from the tables, after a revision changed them in place."""
 
-    def pace(self, share: float) -> None:
-        """Run at this fraction of full speed, with 0 < share <= 1."""
-
     def admitted(self) -> int:
         """Return how many admission control slots it holds."""
         return 0
@@ -135,3 +129,11 @@ class Component:
     def status(self, now_ms: float) -> dict[str, Any]:
         """Return its entries for the node's status. Keys must be unique within the node."""
         return {}
+
+
+class PacedComponent(Component):
+    """A background job. The scheduler times its calls, and delays `advance` during a pause."""
+
+    pace = Pace()
+    job = Job(Governor(), pace)
+    """Replaced by the scheduler. Without one, a step never ends."""

@@ -44,7 +44,6 @@ from dynamo.messages.events import Source
 from dynamo.messages.kv import GET, REPLICA_GET
 from dynamo.messages.register_reads import REGISTER_GETS, VALUES
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
-from dynamo.metrics import LatencyHistogram
 from dynamo.model.keys import escape_key, parse_item_key, table_of_key
 from dynamo.model.load import (
     READ,
@@ -175,8 +174,6 @@ class LoadMeter:
 
     def __init__(self, me: str) -> None:
         self._queue = Wait("queue", (me,))
-        self.direct_reads: LatencyHistogram = LatencyHistogram()
-        """The sampled direct reads since the node started, for the background throttle."""
         self.slow_ms: float = SLOW_MS
         self.slow: deque[SlowEntry] = deque(maxlen=SLOW_REQUESTS_MAX)
         self.find_caller: Callable[[Source, int], Caller] = lambda source, id: Caller()
@@ -375,7 +372,6 @@ class LoadMeter:
             meter.keys[name] = stream.count, stream.variance
         if stream.is_direct:
             meter.latency_ms[REPLICA_READ][find_bucket(took_ms)] += stream.count
-            self.direct_reads.observe(took_ms)
         elif stream.has_values and (size := measure_value(raw, index)) >= 0:
             meter.value_bytes[find_bucket(float(size))] += stream.count
         if draw < stream.check_below:

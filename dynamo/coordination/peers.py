@@ -12,7 +12,6 @@ A peer that answers, but late, is probed, and stays suspect for as long as `outl
 from collections.abc import Collection
 from typing import Final
 
-from dynamo.metrics import LatencyHistogram
 from dynamo.model.cluster_time import ClusterTime
 from dynamo.model.outliers import SLOW_MS_MIN, OutlierDetector, compute_slow_ms
 from dynamo.model.round_trips import RoundTrips
@@ -42,8 +41,6 @@ class Peers:
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
         """The members in other regions."""
-        self.ignored_latencies = LatencyHistogram()
-        """The successful requests that crossed regions or were held; the throttle ignores them."""
         self.recent_senders: set[NodeId] = set()
         """Peers heard from since the failure detector last checked."""
         self.silent: set[NodeId] = set()

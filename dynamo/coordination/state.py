@@ -278,11 +278,6 @@ class CoordinatorState:
             return False
         return restrict(config.serving, region.slot) != config.serving
 
-    def note_latency(self, table: TableId, took_ms: float, times: int = 1) -> None:
-        """Keep a successful get or put from the throttle, if it waited for another region."""
-        if self.crosses_regions(table):
-            self.peers.ignored_latencies.observe(took_ms, times)
-
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return a request's effective timeout; 0 selects the configured default."""
         return min(deadline_ms, DEADLINE_MS_MAX) or self.timing.request_timeout_ms

@@ -2,11 +2,12 @@
 
 from contextlib import suppress
 
-from dynamo.component import Component, Decision
+from dynamo.component import Decision, PacedComponent
 from dynamo.due.index import DueIndex
 from dynamo.errors import CorruptData
 from dynamo.model.keys import HINT_PREFIX, find_item, is_register_key
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.pacing import Pace
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 from dynamo.repair.gc.due_times import find_hint_due, find_record_due
@@ -27,22 +28,18 @@ def index_row(index: DueIndex, key: ItemKey, data: bytes | None) -> None:
         index.add(due[0], due[1], find_item(key))
 
 
-class DueScan(Component):
+class DueScan(PacedComponent):
     """The scan runs once after an upgrade, and if a page of the index is corrupt."""
 
-    kind = "due index"
-    share_min = 0.125
+    pace = Pace("due index", share_min=0.125)
 
     def __init__(self, store: RecordStore) -> None:
         self._store, self._index = store, store.due_index
-        self._step_ms, self._pause_ms = 0.0, PAUSE_MS
+        self._step_ms = 0.0
         while self._index.unindexed:
             key = ItemKey(self._index.unindexed.pop())
             with suppress(CorruptData):  # its repair adds the entry
                 index_row(self._index, key, store.get(key))
-
-    def pace(self, share: float) -> None:
-        self._pause_ms = PAUSE_MS / share
 
     def deadline(self) -> float | None:
         is_idle = self._index.scan_cursor is None and not self._index.pages.obsolete
@@ -50,7 +47,7 @@ class DueScan(Component):
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         if now_ms >= self._step_ms:
-            self._step_ms = now_ms + self._pause_ms
+            self._step_ms = now_ms + PAUSE_MS
             if self._store.refusal() != MEMORY_FULL:
                 self._index.pages.empty_obsolete(ROWS_MAX)
                 self._continue_scan()

@@ -12,7 +12,7 @@ from typing import Any
 
 import mmh3
 
-from dynamo.component import Component, Decision, NeedsRepair
+from dynamo.component import Decision, NeedsRepair, PacedComponent
 from dynamo.coordination.state import CoordinatorState
 from dynamo.due.budget import VisitBudget
 from dynamo.due.index import (
@@ -30,6 +30,7 @@ from dynamo.errors import CorruptData
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
 from dynamo.model.keys import partition_of_key, register_key, table_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId
+from dynamo.pacing import Pace
 from dynamo.ports import MEMORY_FULL
 from dynamo.repair.gc.due_times import (
     find_deletion_due,
@@ -278,9 +279,9 @@ class _HintStage(_Stage):
         return []  # hinted handoff drops a corrupt hint
 
 
-class DueWork(Component):
-    kind = "endings"
-    share_min = 0.25
+class DueWork(PacedComponent):
+    pace = Pace("endings", share_min=0.25, pause_ms_max=4 * PAUSE_MS)
+    """The pause is short however long a step was, because the writes set the size of a step."""
 
     def __init__(
         self, state: CoordinatorState, jobs: Mapping[int, DueJob], hints: HintStore
@@ -295,10 +296,6 @@ class DueWork(Component):
         self._period_ms = choose_interval_ms(state.timing) / SURVEYS_PER_INTERVAL
         self._tombstone_age_ms = state.timing.tombstone_age_ms
         self._survey_ms = self._step_ms = 0.0
-        self._pause_ms = PAUSE_MS
-
-    def pace(self, share: float) -> None:
-        self._pause_ms = PAUSE_MS / share
 
     def tables_changed(self) -> None:
         for stage in self._stages.values():
@@ -318,7 +315,7 @@ class DueWork(Component):
                 stage.survey(up, now_ms)
         if now_ms < self._step_ms:
             return []
-        self._step_ms = now_ms + self._pause_ms
+        self._step_ms = now_ms + PAUSE_MS
         return [
             each
             for stage in self._stages.values()

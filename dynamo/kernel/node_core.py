@@ -18,10 +18,11 @@ Invariants:
   node in turn. If it learns of its eviction, it restarts with an empty store.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.config import ClusterConfig, TableConfig
+from dynamo.coordination.client_requests import count_client_items
 from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS, reject_late
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.request_ids import RequestIds
@@ -66,6 +67,7 @@ from dynamo.model.placements import includes
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import node_of
+from dynamo.pacing import Governor
 from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
 from dynamo.protocol import V_DIFFERENCE_SCANS
 from dynamo.repair.backup.archive import ArchiveService
@@ -190,6 +192,7 @@ class NodeCore:
             lambda: upgrades.versions.active,
             lambda: self.policies.policy.encoded,
         )
+        self.governor = Governor(node.limits.background_share_min)
         self.diagnostics = DiagnosticsService()
         self.transactions = TransactionPort()
         timing = config.timing
@@ -269,6 +272,8 @@ class NodeCore:
             self._saved_clock.update()  # before any write that depends on it
         if isinstance(event, Received):
             source, messages, age_ms = event
+            if now.monotonic_ms >= self.governor.sample_ms:
+                self._sample_load(source, messages, age_ms, now.monotonic_ms)
             if age_ms >= AGE_CHECK_MIN_MS or epochs.needs_epoch_check(source):
                 return self._handle_doubtful(event, local, now)
             effects = self.kernel.receive(source, messages, now)
@@ -296,12 +301,25 @@ class NodeCore:
         now = self.clock.convert(local)
         if self.clock.has_changed or not epochs.is_epoch_confirmed or epochs.adopted is not None:
             return None
+        if now.monotonic_ms >= self.governor.sample_ms:
+            self._sample_load(client, (raw,), age_ms, now.monotonic_ms)
         return self.kernel.answer_read(client, raw, now)
 
     def drain(self) -> None:
         """Stop admitting client operations. Operations in flight continue."""
         self._draining = True
         self.kernel.drain()
+
+    def _sample_load(
+        self, source: Source, messages: Sequence[Any], age_ms: float, now_ms: float
+    ) -> None:
+        """The last message stands for its frame. A WAN's jitter is no wait for this node."""
+        state = self.kernel.state
+        if messages and (items := count_client_items(source, messages[-1], state.tables)):
+            waited_ms = 0.0 if source in state.peers.remote else age_ms
+            self.governor.record_requests(max(items, len(messages)), waited_ms, now_ms)
+        else:
+            self.governor.refresh(now_ms)
 
     def _handle_doubtful(self, event: Received, local: Instant, now: Instant) -> list[Effect]:
         """Handle a frame that is late, or whose sender may be using an older epoch."""
@@ -319,6 +337,7 @@ class NodeCore:
 
     def _handle_control(self, event: Event, local: Instant, now: Instant) -> list[Effect]:
         """Handle a timer, a change of the links or an operator's event."""
+        self.governor.refresh(now.monotonic_ms)
         if isinstance(event, ClientGone):
             self.reconfiguration.forget(event.source)
         elif isinstance(event, PeerUp):
@@ -561,6 +580,7 @@ class NodeCore:
             self.marks,
             self.witness_wait,
             self._reverted,
+            self.governor,
         )
         kernel = Kernel(self.config, self._identity, self._store, self._metrics, epoch, before)
         self.marks.follow_ring(topology.members, self._list_witnesses(kernel))

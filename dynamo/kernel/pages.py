@@ -21,10 +21,15 @@ from dynamo.repair.passes.service import Passes
 from dynamo.repair.recovery.image_merge import ImageMerge
 from dynamo.repair.recovery.rebuild import Rebuild
 from dynamo.repair.recovery.reverted_disks import RevertedDisks
-from dynamo.repair.recovery.stale_records import StaleRecords, detach_vectors
+from dynamo.repair.recovery.stale_records import VECTORS_ROW, StaleRecords, detach_vectors
 from dynamo.replica.replica import Replica
 from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.copies import RegisterCopies
+from dynamo.strong.gc.floors import FLOORS_ROW, VERIFIED_FLOORS_ROW
+
+SLICE_ROWS = 32
+"""Rows merged between two checks for the end of the step. Each slice has a fixed cost."""
+_HEADER_ROWS = (VECTORS_ROW, VERIFIED_FLOORS_ROW, FLOORS_ROW)
 
 
 class PageRouter:
@@ -62,6 +67,7 @@ class PageRouter:
                 intact=reverted.intact,
             )
             self._registers[copying], copying.on_copied = copies, partial(self._complete, copying)
+            copying.merge = partial(self._merge_page, copying)
 
     def continue_from(self, previous: "PageRouter") -> None:
         """Resume the scans of the previous kernel, unless it has lost a record to corruption."""
@@ -82,32 +88,43 @@ class PageRouter:
 
     def route(self, source: NodeId, message: ReplicaPage, now: Instant) -> Sequence[Decision]:
         """Pass a page to the component that requested it, merging its records if it is a copy."""
+        now_ms, run = now.monotonic_ms, self._scheduler.run_step
         if self._passes.waits_for(source, message.id):
-            return self._scheduler.wake(self._passes).on_response(source, message, now)
-        copying: Rebuild = self._scheduler.wake(self._rebuild)
+            return run(self._passes, now_ms, self._passes.on_response, source, message, now)
+        copying = self._rebuild
         if self._transfers is not None and self._transfers.waits_for(source, message.id):
             copying = self._transfers
-        if copying.waits_for(source, message.id):
-            self._vectors.learn(message.floors)
-            stale, (partition, after) = self._stale[copying], copying.requested(message.id)
-            if isinstance(copying, ImageMerge) and not after:
-                is_merging = copying.is_merging(partition)
-                stale.begin_image_scan(partition, is_merging=is_merging, is_whole=message.whole)
-            try:
-                message, vectors = detach_vectors(message)
-                for table, (seen, _) in vectors.items():
-                    self._vectors.want(partition, table, seen)
-                stale.drop_collected(partition, after, message, vectors)
-                rows = stale.filter_rows(partition, message)
-                self._state.metrics.rebuilt_records += self._merge_records(rows, copying)
-                self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
-                    source, partition, after, message, self._dropped.covers
-                )
-                stale.record_page(partition, after, message, vectors)
-            except CorruptData as error:
-                return [Disconnect(source, str(error))]
-        now_ms, up = now.monotonic_ms, self._state.peers.up
-        return copying.page(source, message, now_ms) + copying.advance(up, now_ms)
+        merged = run(copying, now_ms, self._merge_page, copying, source, message, now_ms)
+        return [*merged, *run(copying, now_ms, copying.advance, self._state.peers.up, now_ms)]
+
+    def _merge_page(
+        self, copying: Rebuild, source: NodeId, message: ReplicaPage, now_ms: float
+    ) -> Sequence[Decision]:
+        """Beside clients, merge only the first rows. The copy keeps the others for later steps."""
+        if not copying.waits_for(source, message.id):
+            return []
+        rest = None
+        if message.whole and copying.job.governor.has_clients:
+            message, rest = _split_page(message)
+        self._vectors.learn(message.floors)
+        stale, (partition, after) = self._stale[copying], copying.requested(message.id)
+        if isinstance(copying, ImageMerge) and not after:
+            is_merging = copying.is_merging(partition)
+            stale.begin_image_scan(partition, is_merging=is_merging, is_whole=message.whole)
+        try:
+            message, vectors = detach_vectors(message)
+            for table, (seen, _) in vectors.items():
+                self._vectors.want(partition, table, seen)
+            stale.drop_collected(partition, after, message, vectors)
+            rows = stale.filter_rows(partition, message)
+            self._state.metrics.rebuilt_records += self._merge_records(rows, copying)
+            self._state.metrics.rebuilt_records += self._registers[copying].merge_page(
+                source, partition, after, message, self._dropped.covers
+            )
+            stale.record_page(partition, after, message, vectors)
+        except CorruptData as error:
+            return [Disconnect(source, str(error))]
+        return copying.page(source, message, now_ms, rest)
 
     def _merge_records(self, rows: Iterable[tuple[ItemKey, bytes]], copying: Rebuild) -> int:
         """Merge a page's records; return how many changed anything.
@@ -136,3 +153,12 @@ class PageRouter:
         if is_register_key(key) or self._dropped.covers(key):
             return False
         return table_of_key(key) not in self._state.tables or self._state.owns(key)
+
+
+def _split_page(page: ReplicaPage) -> tuple[ReplicaPage, ReplicaPage | None]:
+    """Return the two pages that the source would have sent if its first had SLICE_ROWS rows."""
+    header = tuple(row for row in page.items[: len(_HEADER_ROWS)] if row[0] in _HEADER_ROWS)
+    if (end := len(header) + SLICE_ROWS) >= len(page.items):
+        return page, None
+    first = page._replace(items=page.items[:end], last=False)
+    return first, page._replace(items=(*header, *page.items[end:]))

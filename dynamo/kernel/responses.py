@@ -7,7 +7,7 @@ traffic and mypyc compiles a call to a known class into a C call.
 from collections.abc import Sequence
 from typing import Any
 
-from dynamo.component import Component, Decision, Handler
+from dynamo.component import Component, Decision, Handler, PacedComponent
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.request_ids import DURABLE_GETS, GETS, PUTS, SHARED, TAG_MASK
 from dynamo.coordination.writes.put import PutCoordinator
@@ -64,11 +64,14 @@ class ResponseRouter:
         for id in message.ids:
             if id & TAG_MASK == PUTS:
                 decisions += self._puts.acknowledge(node, id, now.monotonic_ms, True, message.whole)
-            else:
-                for component in self._wake_recipients(id):
-                    decisions += component.acknowledged(
-                        node, id, None, message.whole, now.monotonic_ms
-                    )
+                continue
+            now_ms, whole = now.monotonic_ms, message.whole
+            for each in self._wake_recipients(id):
+                if isinstance(each, PacedComponent):  # a handoff sends its next records now
+                    arguments = node, id, None, whole, now_ms
+                    decisions += each.job.run_step(now_ms, each.acknowledged, *arguments)
+                else:
+                    decisions += each.acknowledged(node, id, None, whole, now_ms)
         return decisions
 
     def _route_merged(self, node: NodeId, message: ReplicaMerged, now: Instant) -> list[Decision]:

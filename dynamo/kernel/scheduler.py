@@ -4,15 +4,19 @@ Polling some 45 components for their deadlines after every event would slow down
 Deadlines are therefore cached, and refreshed when a component is called. An event can also give
 work to a component that it does not call, so it sets `dirty`, which causes a full poll within
 `POLL_INTERVAL_MS`. The heartbeats of an idle node do not.
+
+Each call of a `PacedComponent` is one of its steps (dynamo.pacing).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
 from typing import Any, TypeVar
 
-from dynamo.component import Component, Decision, Handler
+from dynamo.component import Component, Decision, Handler, PacedComponent
 from dynamo.messages.registry import SPECS
 from dynamo.model.types import Instant, NodeId
+from dynamo.pacing import Governor, Job
 from dynamo.util.timers import Alarm
 
 POLL_INTERVAL_MS = 50.0
@@ -28,8 +32,11 @@ ComponentT = TypeVar("ComponentT", bound=Component)
 class Scheduler(Component):
     """Presents many components as one, calling them in a fixed order."""
 
-    def __init__(self, components: Sequence[Component], alarm: Alarm) -> None:
-        self.components, self._alarm = tuple(components), alarm
+    def __init__(self, components: Sequence[Component], alarm: Alarm, governor: Governor) -> None:
+        self.components, self._alarm, self._governor = tuple(components), alarm, governor
+        self._paced = [each for each in components if isinstance(each, PacedComponent)]
+        for paced in self._paced:
+            paced.job = Job(governor, paced.pace)
         self._timed = [each for each in components if type(each).deadline is not Component.deadline]
         self._admitting = [
             each for each in components if type(each).admitted is not Component.admitted
@@ -57,6 +64,16 @@ class Scheduler(Component):
         if not component.is_self_contained:
             self.dirty = True
         return component
+
+    def run_step(
+        self,
+        component: PacedComponent,
+        now_ms: float,
+        step: Callable[..., Sequence[Decision]],
+        *arguments: object,
+    ) -> Sequence[Decision]:
+        """Wake a job, and return `step(*arguments)` as one of its steps."""
+        return self.wake(component).job.run_step(now_ms, step, *arguments)
 
     def request_poll(self) -> None:
         """Have every component's deadline read within `POLL_INTERVAL_MS`."""
@@ -126,7 +143,9 @@ class Scheduler(Component):
             component.validate()
 
     def status(self, now_ms: float) -> dict[str, Any]:
-        merged: dict[str, Any] = {}
+        find_share = self._governor.find_share
+        shares = {each.pace.kind: round(find_share(each.pace), 3) for each in self._paced}
+        merged: dict[str, Any] = {"background_share": shares}
         for component in self.components:
             entries = component.status(now_ms)
             duplicates = merged.keys() & entries.keys()
@@ -144,7 +163,7 @@ class Scheduler(Component):
         if self._stale:
             stale, self._stale, deadlines = self._stale, {}, self._deadlines
             for component in stale:
-                if (due_ms := component.deadline()) is not None:
+                if (due_ms := _find_deadline(component)) is not None:
                     deadlines[component] = due_ms
                 elif component in deadlines:
                     del deadlines[component]
@@ -152,13 +171,31 @@ class Scheduler(Component):
         return self._earliest_ms
 
     def _wrap(self, component: Component, handler: Handler) -> Handler:
+        if isinstance(component, PacedComponent):
+            return partial(self._handle_paced, component, handler)
+
         def handle(source: Any, message: Any, now: Instant) -> Sequence[Decision]:
             self._stale[component], self._alarm.is_outdated = None, True  # `wake`, without a call
             return handler(source, message, now)
 
         return handle
 
+    def _handle_paced(
+        self, component: PacedComponent, handler: Handler, source: Any, message: Any, now: Instant
+    ) -> Sequence[Decision]:
+        return self.run_step(component, now.monotonic_ms, handler, source, message, now)
+
+
+def _find_deadline(component: Component) -> float | None:
+    due_ms = component.deadline()
+    if due_ms is not None and isinstance(component, PacedComponent):
+        return max(due_ms, component.job.resume_ms)
+    return due_ms
+
 
 def _advance_if_due(component: Component, up: set[NodeId], now_ms: float) -> Sequence[Decision]:
-    due_ms = component.deadline()
-    return () if due_ms is None or now_ms < due_ms else component.advance(up, now_ms)
+    if (due_ms := _find_deadline(component)) is None or now_ms < due_ms:
+        return ()
+    if isinstance(component, PacedComponent):
+        return component.job.run_step(now_ms, component.advance, up, now_ms)
+    return component.advance(up, now_ms)

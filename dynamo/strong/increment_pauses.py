@@ -67,7 +67,6 @@ class IncrementPauses:
             self._timers.add(now_ms, partial(self._expire, request.key, pause))
             return False
         pause.held.append(request)
-        request.was_held = True
         self._held_count += 1
         return True
 

@@ -33,7 +33,6 @@ from dynamo.messages.ttl import KEEP_MS, validate_touch_ttl, validate_ttl
 from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
 from dynamo.model.cursors import OldMajorities
-from dynamo.model.keys import table_of_key
 from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
@@ -108,9 +107,6 @@ class CoordinatorView(Protocol):
     def place(self, table: TableId, key: bytes, sort_key: bytes) -> tuple[PartitionId, ItemKey]:
         """Return an item's partition and store key."""
 
-    def note_latency(self, table: TableId, took_ms: float, times: int = 1) -> None:
-        """Keep a successful get or put from the throttle, if it waited for another region."""
-
     def timeout_ms(self, deadline_ms: int) -> int:
         """Return the effective timeout of a request."""
 
@@ -147,7 +143,6 @@ class StrongRequest:
         "tried",
         "until_ms",
         "waited_ms",
-        "was_held",
     )
 
     def __init__(
@@ -166,8 +161,6 @@ class StrongRequest:
         """If set, it computes the payload of `change`."""
         self.edit: Edit | None = None
         """Likewise."""
-        self.was_held = False
-        """Whether it has waited in a pause of increments."""
         self.reinstatement: Reinstate | None = None
         self.message: ItemMessage | None = None
         """Set if the request may be forwarded, along with its deadline."""
@@ -255,12 +248,7 @@ class RequestTracker:
         self._time(request, now_ms, has_failed=False)
         if not self._close(request):
             return []
-        took_ms, state = now_ms - request.started_ms, self._state
-        histogram.observe(took_ms)
-        if request.was_held:
-            state.peers.ignored_latencies.observe(took_ms)
-        elif state.peers.remote and histogram is not state.metrics.touch_ok:
-            state.note_latency(table_of_key(request.key), took_ms)
+        histogram.observe(now_ms - request.started_ms)
         return [new_tuple(Send, (request.source, response))]
 
     def relay(self, request: StrongRequest, response: Message) -> list[Effect]:

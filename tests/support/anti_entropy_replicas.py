@@ -10,6 +10,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
+from fixed_governor import CountedJob
 from records import item, record
 
 from dynamo.config import PRESETS, TableConfig
@@ -90,6 +91,9 @@ class Owner:
         self.handlers = self.exchange.handlers() | self.passes.handlers()
         self.handlers[ReplicaPage] = self.passes.on_response
         self.up: set[NodeId] = set()
+        self.passes.job = CountedJob()
+        self.slices_per_tick, self.build_pause_ms, self.build_ms = 8, 0.0, 0.0
+        """They stand in for the scheduler's steps and pauses."""
 
 
 class AntiEntropyReplicas:
@@ -170,8 +174,11 @@ class AntiEntropyReplicas:
         while self.now_ms < until:
             self.now_ms = min(until, self.now_ms + TICK_MS)
             for owner in self.owners.values():
-                for component in owner.exchange, owner.passes:
-                    self._perform(owner.name, component.advance(owner.up, self.now_ms))
+                owner.passes.job.checks = owner.slices_per_tick
+                if self.now_ms >= owner.build_ms:
+                    owner.build_ms = self.now_ms + owner.build_pause_ms
+                    self._perform(owner.name, owner.exchange.advance(owner.up, self.now_ms))
+                self._perform(owner.name, owner.passes.advance(owner.up, self.now_ms))
             while self._wires:
                 self._deliver(*self._wires.popleft())
 

@@ -2,22 +2,14 @@
 
 from dataclasses import replace
 
-import pytest
 from disk_cluster import CART, DiskCluster, small
 
 from dynamo.model.types import NodeId, TableId
-from dynamo.repair import throttle
 
 HOUR_MS = 3_600_000.0
 DAY_MS = 24 * HOUR_MS
 KEYS = [b"key-%d" % number for number in range(12)]
 NODES = ("n1", "n2", "n3")
-
-
-@pytest.fixture(autouse=True)
-def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slow the background throttle's timer, which would dominate days of simulated time."""
-    monkeypatch.setattr(throttle, "SLICE_MS", HOUR_MS)
 
 
 def new_cluster(nodes: int = 3, later_ms: int = 0, **times_ms: int) -> DiskCluster:

@@ -9,6 +9,7 @@ from zlib import crc32
 from memory_registers import MemoryCluster, MemoryStore
 
 from dynamo.due.index import DueIndex
+from dynamo.pacing import Governor
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.storage.port import ABSENT, Slot
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
@@ -82,8 +83,9 @@ class MemoryNode(LocalReplicas):
     async def is_empty(self, table, partition):
         return not self._list(table, partition)
 
-    def measure_share(self):
-        return self._nodes.share
+    @property
+    def governor(self):
+        return self._nodes.governor
 
     def _list(self, table: int, partition: int) -> list[Slot]:
         slots = self._cluster.tables.get(table, ())
@@ -94,8 +96,12 @@ class MemoryNodes:
     def __init__(self, cluster: MemoryCluster, count: int, partitions: int) -> None:
         self.cluster, self.partitions = cluster, partitions
         self.restoring: set[str] = set()
-        self.share: float | None = None
+        self.governor = Governor()
         self.all = [MemoryNode(self, number) for number in range(count)]
+
+    def set_share(self, share: float | None) -> None:
+        """None stands for no clients."""
+        self.governor.has_clients, self.governor.share = share is not None, share or 1.0
 
     def take_requests(self) -> Counter[str]:
         """Return the nodes' requests since the last call."""

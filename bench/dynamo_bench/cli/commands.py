@@ -426,8 +426,8 @@ def behind(
     job: Annotated[
         paced_jobs.Job | None,
         typer.Option(
-            help="Instead, time this background job on --keys items: on idle nodes, and beside a "
-            "tenth of the peak load."
+            help="Instead, time this background job on idle nodes, and beside a tenth of the peak "
+            "load. Without --keys, it gets work for several seconds."
         ),
     ] = None,
     has_only_gets: Annotated[
@@ -464,11 +464,14 @@ def behind(
         if job:
             workload: Workload = "get" if has_only_gets else "mixed"
             log = create_step_logger()
-            paced = uvloop.run(paced_jobs.measure(Path(scratch), job, workload, plan, log))
-            checks = paced_jobs.build_checks(paced)
-            document = {**paced.as_json(), "checks": [check._asdict() for check in checks]}
-            stats = {"before": paced.before, "meanwhile": paced.during}
-            console.print(f"{job}: {paced.idle_s:.1f} s idle, {paced.loaded_s:.1f} s under load")
+            sizes = {
+                each: keys if is_given(context, "keys") else paced_jobs.KEYS[each]
+                for each in job.expand()
+            }
+            jobs = uvloop.run(paced_jobs.measure_each(Path(scratch), sizes, workload, plan, log))
+            checks, document, stats = paced_jobs.summarize(jobs)
+            for name, each in jobs.items():
+                console.print(f"{name}: {each.idle_s:.1f} s idle, {each.loaded_s:.1f} s under load")
         elif is_strong:
             strong = uvloop.run(strong_catch_up.measure(Path(scratch), plan, create_step_logger()))
             checks = strong_catch_up.build_checks(strong, plan)

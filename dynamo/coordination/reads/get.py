@@ -103,8 +103,6 @@ class GetCoordinator(Component):
             return self._write_back(get, QuorumRead(get.holders), record, held, now_ms)
         self._close(get, now_ms, has_failed=False)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
-        if state.region is not None:
-            state.note_latency(table.id, now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
         seen = reader_context(record)

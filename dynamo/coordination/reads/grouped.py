@@ -230,7 +230,6 @@ class GroupedGets(Component):
                 answered += 1
                 decisions += self._answer(group.batch, index, response)
         state.metrics.get_ok.observe(took_ms, answered)
-        state.note_latency(group.request.table, took_ms, answered)
         key, started_ms = group.items[0][1], group.started.monotonic_ms
         if state.load.time(READ, key, started_ms, now_ms, answered):
             sender, wait = (group.batch.source, group.batch.id), Wait("read", tuple(awaited))

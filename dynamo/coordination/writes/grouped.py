@@ -375,7 +375,6 @@ class GroupedPuts:
         if items[0] is group.items[0]:
             state.load.visibility.note_acknowledged(group.id, now_ms)
         if state.region is not None:
-            state.note_latency(items[0].put.table, took_ms, len(items))
             for item in items:
                 ship(state, item.key, item.built, now_ms)
 

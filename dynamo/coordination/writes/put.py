@@ -30,7 +30,7 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.events import Send, Source
 from dynamo.messages.factories import broadcast, put_response, replica_put, send
 from dynamo.messages.kv import Put, failed
-from dynamo.model.keys import partition_of_key, table_of_key
+from dynamo.model.keys import partition_of_key
 from dynamo.model.load import WRITE
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import OTHER_BASE, UNSURE
@@ -126,7 +126,6 @@ class PutCoordinator(Component):
         if put.id in self._visibility.tracked:
             self._visibility.note_acknowledged(put.id, now_ms)
         if state.region is not None:
-            state.note_latency(table_of_key(put.key), now_ms - put.started_ms)
             follow_up.ship(state, put.key, built, now_ms)
         response = put_response(put.request_id, built.context, built.stamp, built.expires_ms)
         decisions: list[Decision] = [send(put.source, response)]

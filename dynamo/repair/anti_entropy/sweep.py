@@ -3,9 +3,10 @@
 from collections.abc import Callable
 from itertools import islice
 
-from dynamo.component import Component, Decision, NeedsRepair
+from dynamo.component import Decision, NeedsRepair, PacedComponent
 from dynamo.model.keys import partition_bounds, register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.pacing import Pace
 from dynamo.ports import PREFETCH_RETRY_MS
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleTrees
 from dynamo.repair.passes.service import PAUSE_MS
@@ -27,7 +28,6 @@ class Sweep:
         self._trees, self._interval_ms = trees, interval_ms
         self._left: list[PartitionId] = []
         self._after = ItemKey(b"")
-        self.pause_ms = SWEEP_PAUSE_MS
 
     def step(self, visit: Visit) -> float:
         """Pass the next rows to `visit`, and return the delay until the next step, in ms."""
@@ -43,7 +43,7 @@ class Sweep:
             first, until = partition_bounds(partition)
             after = self._after or first
             if not trees.prefetcher.load_range(after, until, ROWS_MAX):
-                return max(PREFETCH_RETRY_MS, self.pause_ms * (1 - left / ROWS_MAX))
+                return max(PREFETCH_RETRY_MS, SWEEP_PAUSE_MS * (1 - left / ROWS_MAX))
             rows = trees.scan(after, until, left)
             is_last = len(rows) < left
             trees.audit(partition, after, rows, is_last)
@@ -53,22 +53,19 @@ class Sweep:
             if is_last:
                 self._left.pop()
             left -= len(rows) + 1
-        return self.pause_ms if self._left else self._interval_ms
+        return SWEEP_PAUSE_MS if self._left else self._interval_ms
 
 
-class RecordSweep(Component):
+class RecordSweep(PacedComponent):
     """Sweeps the records, and submits the corrupt ones for repair."""
 
-    kind = "sweep"
+    pace = Pace("sweep")
 
     def __init__(self, trees: MerkleTrees, interval_ms: float, visit: Visit) -> None:
         self._trees, self._interval_ms, self._sweep = trees, interval_ms, Sweep(trees, interval_ms)
         self._visit = visit
         self._sweep_ms = 0.0
         """0 until the first step is scheduled."""
-
-    def pace(self, share: float) -> None:
-        self._sweep.pause_ms = SWEEP_PAUSE_MS / share
 
     def deadline(self) -> float | None:
         return self._sweep_ms
@@ -85,14 +82,11 @@ class RecordSweep(Component):
 class RegisterTreeUpkeep(RecordSweep):
     """Builds the trees of registers, and sweeps the registers for corruption on every owner."""
 
-    kind = "register sweep"
+    pace = Pace("register sweep")
 
     def __init__(self, trees: MerkleTrees, interval_ms: float, visit: Visit) -> None:
         super().__init__(trees, interval_ms, visit)
-        self._build_ms, self._build_pause_ms = 0.0, PAUSE_MS
-
-    def pace(self, share: float) -> None:
-        self._sweep.pause_ms, self._build_pause_ms = SWEEP_PAUSE_MS / share, PAUSE_MS / share
+        self._build_ms = 0.0
 
     def deadline(self) -> float | None:
         if self._trees.unbuilt_count():
@@ -105,7 +99,7 @@ class RegisterTreeUpkeep(RecordSweep):
             return []
         if self._trees.unbuilt_count():
             self._trees.grow()
-            self._build_ms = now_ms + self._build_pause_ms
+            self._build_ms = now_ms + PAUSE_MS
         else:
             self._sweep_ms = now_ms + self._sweep.step(self._visit)
         damaged = islice(self._trees.damaged_keys, DAMAGED_AT_ONCE_MAX)

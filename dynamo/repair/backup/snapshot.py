@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from hmac import compare_digest
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Handler, PacedComponent
 from dynamo.config import TableConfig
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.merkle.tree import ROOT
@@ -48,14 +48,13 @@ from dynamo.messages.snapshot import (
 from dynamo.model.keys import is_register_key
 from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, NodeId, PartitionId
+from dynamo.pacing import Pace
 from dynamo.ports import Pinned, ViewAbandoned
 from dynamo.repair.anti_entropy.trees import MerkleStore, MerkleTrees
 from dynamo.repair.backup.pages import PAGE_ITEMS_MAX, fetch_records, hash_records, read_records
 from dynamo.repair.backup.pinned_trees import PinnedTrees
 from dynamo.repair.backup.selection import SelectedTables
 
-PAGE_MS = 4.0
-"""Approximate cost of a page. At share s, pages are PAGE_MS * (1/s - 1) apart."""
 READS_MAX = 1024
 """Pending page requests. Each process of a client needs two, and one per hinted owner."""
 IDLE_MS = 60_000.0
@@ -85,8 +84,8 @@ class _View:
     pending: deque[tuple[Source, _PageRequest]] = field(default_factory=deque)
 
 
-class SnapshotService(Component):
-    kind = "snapshot"
+class SnapshotService(PacedComponent):
+    pace = Pace("snapshot")
 
     def __init__(
         self,
@@ -105,12 +104,8 @@ class SnapshotService(Component):
         self._store, self._epoch, self._actor = store, epoch, actor
         self._ready, self._hinted = ready, hinted
         self._view: _View | None = previous._view if previous else None
-        self._next_ms = self._pause_ms = 0.0
         self.is_beginning = False
         """Whether other nodes may not have pinned their stores yet."""
-
-    def pace(self, share: float) -> None:
-        self._pause_ms = PAGE_MS * (1 / share - 1)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
@@ -146,9 +141,8 @@ class SnapshotService(Component):
         """Release an idle snapshot, or send the next page if it is due."""
         if self._view is not None and now_ms >= self._view.last_request_ms + IDLE_MS:
             self._release()
-        if self._view is None or not self._view.pending or now_ms < self._next_ms:
+        if self._view is None or not self._view.pending or not self.job.has_time():
             return []
-        self._next_ms = now_ms + self._pause_ms
         source, request = self._view.pending.popleft()
         try:
             return [Send(source, self._build_page(self._view, request))]
@@ -159,7 +153,7 @@ class SnapshotService(Component):
     def deadline(self) -> float | None:
         if self._view is None:
             return None
-        return self._next_ms if self._view.pending else self._view.last_request_ms + IDLE_MS
+        return self._view.last_request_ms + (0.0 if self._view.pending else IDLE_MS)
 
     def validate(self) -> None:
         assert not self._view or len(self._view.pending) <= READS_MAX, "too many page requests"

@@ -4,14 +4,14 @@ No new rows can arrive: replicas refuse unknown tables, table ids are never reus
 filters partition copies. One pass per boot and epoch is therefore enough, even on a node that was
 down during the drop.
 
-Each write to this node adds to the rows that are deleted, whatever the throttle allows. So tables
+Each write to this node adds to the rows that are deleted, whatever the governor's share. So tables
 that are filled and dropped in a loop cannot outrun the cleanup.
 """
 
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.component import Component
+from dynamo.component import PacedComponent
 from dynamo.messages.events import Effect
 from dynamo.model.keys import (
     is_register_key,
@@ -22,6 +22,7 @@ from dynamo.model.keys import (
 )
 from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.pacing import Pace
 from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS, RecordStore
 from dynamo.repair.handoff.hints import HintStore
 
@@ -34,13 +35,13 @@ ROWS_PER_WRITE = 2
 STEP_ROWS, STEP_BYTES = 512, 1 << 20
 """Either ends a step. Raising them: longer event loop pauses."""
 PAUSE_MS = 20.0
-"""Pause between steps at full pace. Raising it favours clients and frees space later."""
+"""Pause between steps. Raising it favours clients and frees space later."""
 RETRY_MS = 1000.0
 """Delay while the memtable is full."""
 
 
-class DroppedTableCleanup(Component):
-    kind = "dropped tables"
+class DroppedTableCleanup(PacedComponent):
+    pace = Pace("dropped tables", pause_ms_max=PAUSE_MS / 4)
 
     def __init__(
         self,
@@ -60,7 +61,7 @@ class DroppedTableCleanup(Component):
         self._owners: list[NodeId] = []
         """Owners whose hints are still to be scanned."""
         self._after = ItemKey(b"")
-        self._due_ms, self._pause_ms = 0.0, PAUSE_MS
+        self._due_ms = 0.0
         self._range = 0
         """The next key range. It wraps around, so that frequent drops starve no partition."""
         self._owed_rows = self._log_position = 0
@@ -80,10 +81,6 @@ class DroppedTableCleanup(Component):
             self._owners, self._after = sorted(self._hints.kept()), ItemKey(b"")
         self._schema = schema
         self._store.unwatch(schema.is_dropped)
-
-    def pace(self, share: float) -> None:
-        assert 0 < share <= 1, "share out of range"
-        self._pause_ms = PAUSE_MS / share
 
     def covers(self, key: ItemKey) -> bool:
         """Return whether an item or register key belongs to a dropped table."""
@@ -108,7 +105,7 @@ class DroppedTableCleanup(Component):
                 size += self._delete_hints(self._owners[-1])
             if self._remaining:
                 size += self._clean(now_ms)
-        self._due_ms = now_ms + (PREFETCH_RETRY_MS if self._owed_rows > 0 else self._pause_ms)
+        self._due_ms = now_ms + (PREFETCH_RETRY_MS if self._owed_rows > 0 else PAUSE_MS)
         if not self._has_work():
             self._oldest_ms = None
         return []

@@ -1,6 +1,6 @@
 """Hinted handoff: delivers stored hints when their owner is reachable (paper, section 4.6).
 
-Each owner has an AIMD send window, so a returning node is not overloaded. The background throttle
+Each owner has an AIMD send window, so a returning node is not overloaded. The governor's share
 scales the window to protect local clients. After a refusal or timeout, delivery pauses and restarts
 from the first remaining hint.
 
@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Handler, PacedComponent
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_PUT, HintPut, ReplicaPut
 from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.pacing import Pace
 from dynamo.repair.handoff.hints import Hint, HintStore
 
 WINDOW_MIN, WINDOW_MAX = 4, 64
@@ -103,11 +104,10 @@ class _Delivery:
             self.cut_ms = now_ms
 
 
-class HintDelivery(Component):
+class HintDelivery(PacedComponent):
     """Runs one delivery per linked owner that has hints."""
 
-    kind = "handoff"
-    share_min = 0.125
+    pace = Pace("handoff", share_min=0.125)
 
     def __init__(
         self,
@@ -124,16 +124,11 @@ class HintDelivery(Component):
         self._absorb = absorb
         self._readdress_ms: float | None = None
         self._deliveries: dict[NodeId, _Delivery] = {}
-        self._share = 1.0
         self._oldest_ms: dict[NodeId, float] = {}
         """By owner, since when its oldest hint may have waited in this epoch."""
         self._linked: set[NodeId] = set()
         self._always_linked: dict[NodeId, set[NodeId]] = {}
         """By owner, the peers whose links have stayed open for as long as it has had hints."""
-
-    def pace(self, share: float) -> None:
-        assert 0 < share <= 1, "share out of range"
-        self._share = share
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {HintPut: self.keep}
@@ -267,7 +262,8 @@ class HintDelivery(Component):
     def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
         """Send hints until the window is full or the pass ends."""
         effects: list[Effect] = []
-        while now_ms >= delivery.resume_ms and delivery.may_send(self._share):
+        share = self.job.governor.find_share(self.pace)
+        while now_ms >= delivery.resume_ms and delivery.may_send(share):
             hint = self._next_hint(owner, delivery)
             if hint is None:
                 if not delivery.in_flight:

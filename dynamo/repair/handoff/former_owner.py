@@ -21,13 +21,14 @@ See design/repair.md#former-owners.
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from dynamo.component import Component
+from dynamo.component import PacedComponent
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
 from dynamo.model.keys import partition_of_key, table_bounds
 from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
+from dynamo.pacing import Pace
 from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.anti_entropy.trees import MerkleStore
@@ -39,7 +40,7 @@ PAGE_ROWS_MAX = 64
 PAGE_BYTES_MAX = 1 << 20
 """Bytes per page. The first record always fits."""
 PAUSE_MS = 20.0
-"""Pause between pages at full pace. Raising it favours clients and frees space later."""
+"""Pause between pages. Raising it favours clients and frees space later."""
 RETRY_MS = 1000.0
 """Delay after a refusal or timeout, or while an owner is unreachable."""
 RESPONSE_TIMEOUT_MS = 5000.0
@@ -62,9 +63,8 @@ class _Page:
         self.barrier_sent = False
 
 
-class FormerOwnerHandoff(Component):
-    kind = "strays"
-    share_min = 0.125
+class FormerOwnerHandoff(PacedComponent):
+    pace = Pace("strays", share_min=0.125)
 
     def __init__(
         self,
@@ -94,14 +94,9 @@ class FormerOwnerHandoff(Component):
         self._after = ItemKey(b"")
         self._page: _Page | None = None
         self._due_ms = 0.0
-        self._pause_ms = PAUSE_MS
         self._found_ms: float | None = None
         """When this pass first found a record."""
         self._begin_pass()
-
-    def pace(self, share: float) -> None:
-        assert 0 < share <= 1, "share out of range"
-        self._pause_ms = PAUSE_MS / share
 
     def has_finished(self) -> bool:
         """Return whether this node has handed off what it held when the epoch began."""
@@ -195,7 +190,7 @@ class FormerOwnerHandoff(Component):
                 return self._start_page(self._remaining[-1], records, up, now_ms)
             self._drop_corrupt(self._remaining.pop())
             self._after = ItemKey(b"")
-        self._due_ms = now_ms + self._pause_ms
+        self._due_ms = now_ms + PAUSE_MS
         return []
 
     def _read_page(self, table_range: TableRange) -> dict[ItemKey, bytes]:
@@ -274,7 +269,7 @@ class FormerOwnerHandoff(Component):
         unchanged = [key for key, each in page.records.items() if self._trees.held(key) == each]
         self._drop(partition_of_key(last), unchanged)
         self._page, self._after = None, last
-        self._due_ms = now_ms + self._pause_ms
+        self._due_ms = now_ms + PAUSE_MS
         return []
 
     def _abort_page(self, now_ms: float) -> None:

@@ -56,7 +56,7 @@ PAGE_ROOM_BYTES = 2 << 20
 class Transfers(Rebuild):
     """The partitions that this node gains and has not yet copied."""
 
-    kind = "transfers"
+    pace = Rebuild.pace._replace(kind="transfers")
 
     def __init__(
         self,

@@ -1,28 +1,20 @@
 """Passes over records within a region, where CPU time is scarcer than round trips.
 
-Such a pass has one request in flight, decodes no record to save bytes, and merges in small steps.
+Such a pass has one request in flight, and decodes no record to save bytes.
 
 See design/repair.md#anti-entropy.
 """
-
-from collections.abc import Sequence
 
 from dynamo.merkle.tree import FIRST_LEAF, HashTree, leaf_of
 from dynamo.model.types import ItemKey
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM, has_more_children, pack_leaves, unpack_leaves
-from dynamo.repair.passes.puller import Pause, Puller, Steps
-
-RECORDS_AT_ONCE = 32
-"""Records merged per step. The throttle lengthens only the pauses between steps, so raising it
-speeds up repair but raises client p99."""
+from dynamo.repair.passes.puller import SLICE_NODES, Puller, Steps
 
 
 class LocalPuller(Puller):
     is_local, trees_at_once, response_timeout_ms = True, 16, 5000.0
-
-    def _pause(self) -> Pause:
-        return Pause(self._host.local_pause_ms)
+    nodes_at_once = SLICE_NODES
 
     def _pack_item(self, key: ItemKey, record: bytes) -> bytes:
         return ITEM.pack(leaf_of(key), self._trees.hash_item(key, record), 0)
@@ -45,9 +37,3 @@ class LocalPuller(Puller):
             return leaves
         self.unproven.add(name)
         return pack_leaves(left - hot)
-
-    def _absorb(self, name: TreeName, rows: Sequence[tuple[ItemKey, bytes]]) -> Steps[None]:
-        for first in range(0, len(rows), RECORDS_AT_ONCE):
-            if first:
-                yield self._pause()
-            yield from super()._absorb(name, rows[first : first + RECORDS_AT_ONCE])

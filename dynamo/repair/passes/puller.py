@@ -20,6 +20,7 @@ dropped on this basis.
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from collections.abc import Set as AbstractSet
+from math import inf
 from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
@@ -54,6 +55,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.pacing import Job
 from dynamo.ports import DISK_FULL, MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import decode_record, has_valid_digest
 from dynamo.records.record import EMPTY_RECORD, Record, adds_values, supersedes
@@ -82,6 +84,10 @@ RECHECKS = 4
 differs twice by chance, and one leaf costs a scan of the partition's keys."""
 WAIT_MS = 50.0
 """Delay while another pass pulls the same tree, or the memtable is full."""
+SLICE_ROWS = 16
+"""Records merged between two checks for the end of the step."""
+SLICE_NODES = 32
+"""Tree nodes whose children take a peer about one step to compare."""
 ALL_LEAVES = pack_leaves(range(LEAVES))
 
 Result = TypeVar("Result")
@@ -114,8 +120,7 @@ class PassHost(Protocol):
     """The trees that any pass of this node is pulling."""
     absorb: Callable[[ItemKey, bytes], bool]
     wall_ms: Callable[[], int]
-    pause_ms: float
-    local_pause_ms: float
+    job: Job
 
     def build_header(self, kind: int, peer: NodeId) -> tuple[int, int, int, bool]:
         """Return the first fields of a new request."""
@@ -141,6 +146,8 @@ class Puller:
     is_local, has_sketches, response_timeout_ms = False, True, 10_000.0
     trees_at_once = NODES_AT_ONCE_MAX // FANOUT
     """Trees that one task descends: all their branches fit in one message."""
+    nodes_at_once, requests_max = NODES_AT_ONCE_MAX, inf
+    """The nodes whose children one request compares beside clients, and the requests in flight."""
 
     def __init__(self, host: PassHost, peer: NodeId, began_ms: float, in_flight_ms: float) -> None:
         """`in_flight_ms` is how long a write may take from the peer to this node."""
@@ -215,7 +222,7 @@ class Puller:
         nodes = [(name, ROOT) for name in names]
         while nodes and nodes[0][1] < FIRST_LEAF:
             unequal = yield from self._compare(nodes, CHILDREN)
-            nodes = list(self._list_lacking(unequal))
+            nodes = yield from self._list_lacking(unequal)
             if nodes and nodes[0][1] < FIRST_LEAF and not self.is_local:
                 yield self._in_flight
         leaves = _group_leaves(nodes)
@@ -242,13 +249,17 @@ class Puller:
         tree = self._trees.tree(name)
         return tree is not None and (len(leaves) <= FEW_LEAVES or tree.is_dense())
 
-    def _list_lacking(self, unequal: dict[Node, bytes]) -> Iterable[Node]:
-        for (name, node), children in unequal.items():
+    def _list_lacking(self, unequal: dict[Node, bytes]) -> Steps[list[Node]]:
+        lacking: list[Node] = []
+        for count, ((name, node), children) in enumerate(unequal.items(), 1):
+            if count % SLICE_NODES == 0:
+                yield from self._rest()
             tree = self._trees.tree(name)
             if tree is None or not children:
                 self.failed.add(name)
             else:
-                yield from ((name, each) for each in self._select(name, tree, node, children))
+                lacking += [(name, each) for each in self._select(name, tree, node, children)]
+        return lacking
 
     def _select(self, name: TreeName, tree: HashTree, node: int, children: bytes) -> list[int]:
         """Return the children to descend into."""
@@ -263,9 +274,12 @@ class Puller:
         whose node then differs.
         """
         unequal: dict[Node, bytes] = {}
-        for first in range(0, len(nodes), NODES_AT_ONCE_MAX):
+        is_sliced = wanted == CHILDREN and self._host.job.governor.has_clients
+        size = self.nodes_at_once if is_sliced else NODES_AT_ONCE_MAX
+        for first in range(0, len(nodes), size):
+            yield from self._rest()
             hashes: dict[Node, TreeNode] = {}
-            for name, node in nodes[first : first + NODES_AT_ONCE_MAX]:
+            for name, node in nodes[first : first + size]:
                 if (tree := self._trees.tree(name)) is None:
                     self.failed.add(name)
                 elif name not in self.failed:
@@ -307,8 +321,9 @@ class Puller:
             yield Pause(WAIT_MS)
         self._host.pulling.add(name)
         self.unequal[name] = leaves
-        tree, fetched_before = self._trees.tree(name), self.fetched
         try:
+            yield from self._rest()
+            tree = self._trees.tree(name)
             has_few_misses = False
             if tree is not None and tree.is_large():  # a small tree's scan costs less than these
                 has_few_misses = count_leaves(leaves) <= FEW_LEAVES
@@ -328,11 +343,11 @@ class Puller:
         self._complete([name])
         if not (yield from self._compare([(name, ROOT)], HASHES)) and name not in self.failed:
             self._state.in_sync.differences.record_equal(self.peer, name)
-        if self.is_local and self.fetched > fetched_before:
-            yield self._pause()
 
-    def _pause(self) -> Pause:
-        return Pause(self._host.pause_ms)
+    def _rest(self) -> Steps[None]:
+        """Wait for the next step if this one is over. All tasks of all passes share the steps."""
+        while not self._host.job.has_time():
+            yield Pause(0.0)
 
     def _pull_recent(self, name: TreeName, leaves: bytes) -> Steps[bytes]:
         """Merge the items that either side wrote lately; return the leaves that need a scan."""
@@ -404,8 +419,7 @@ class Puller:
             self.failed.add(name)
             return until
         yield from self._fetch(name, page.headers)
-        if page.upto < until:
-            yield self._pause()
+        yield from self._rest()
         return min(end, page.upto)
 
     def _pull_items(
@@ -442,8 +456,6 @@ class Puller:
         while keys and self._may_copy(name):
             merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
             keys = [key for key in keys if key not in merged]
-            if keys and self.is_local:
-                yield self._pause()
 
     def _may_copy(self, name: TreeName) -> bool:
         """A tree that is paused for lack of space is left to a later pass."""
@@ -472,7 +484,9 @@ class Puller:
         """Send a request and merge the records of its response. Raises CorruptData."""
         page = yield from self._ask_page(name, request)
         self._check_losses(name, page.losses)
-        yield from self._absorb(name, page.items)
+        for first in range(0, len(page.items), SLICE_ROWS):
+            yield from self._rest()
+            yield from self._absorb(name, page.items[first : first + SLICE_ROWS])
         return page
 
     def _ask_page(self, name: TreeName, request: Message) -> Steps[PulledItems]:

@@ -27,7 +27,14 @@ from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.missing_values import report_collected
 from dynamo.repair.passes.local import LocalPuller
 from dynamo.repair.passes.puller import WAIT_MS, Puller
-from dynamo.repair.passes.service import BACKLOG_MIN, INTERVALS, RETRY_MS, Agenda, Passes
+from dynamo.repair.passes.service import (
+    BACKLOG_MIN,
+    INTERVALS,
+    LOCAL_PACE,
+    RETRY_MS,
+    Agenda,
+    Passes,
+)
 from dynamo.repair.passes.tasks import RunningPass
 
 LONGEST_PAUSE_MS = 1000.0
@@ -137,6 +144,7 @@ class RecordPasses(Passes):
     ) -> list[Effect]:
         """A full memtable ends a local pass, so that a stalled node does not decline its peers."""
         puller, is_full = running.puller, self.state.trees.refusal() == MEMORY_FULL
+        self.job.pace = LOCAL_PACE if puller.is_local else self.pace
         if puller.is_local and (is_full or self._backlog not in (None, puller)):
             step = None
         elif puller.is_local and puller.fetched >= BACKLOG_MIN:

@@ -17,7 +17,6 @@ from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.passes import (
-    CHILDREN,
     REGISTER_PASS,
     VECTORS,
     ComparePass,
@@ -35,19 +34,24 @@ from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_REPAIR
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
-from dynamo.repair.passes.puller import WAIT_MS, Ask, Node, Pause, Puller, Rows, Steps
+from dynamo.repair.passes.puller import (
+    SLICE_NODES,
+    SLICE_ROWS,
+    WAIT_MS,
+    Ask,
+    Pause,
+    Puller,
+    Rows,
+    Steps,
+)
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
 from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
 from dynamo.repair.passes.tasks import RunningPass
 from dynamo.repair.state import RegisterState
 
 LOCAL_PULLS = 2
-"""Trees pulled at once without regions. Raising it speeds up a catch-up and raises client p99."""
-SLICE_ROWS = 16
-"""Registers copied between two pauses while the node serves requests. Raising it speeds up a
-catch-up and raises client p99."""
-SLICE_NODES = 32
-"""Tree nodes whose children are compared between two such pauses."""
+"""Trees pulled at once without regions, and requests in flight to a peer in this region.
+Raising it speeds up a catch-up and raises client p99."""
 OVERDUE_DELAY_MS = 50.0
 """The delay of an epoch's first pass if none has finished for an exchange interval. The peer needs
 a moment to adopt the epoch."""
@@ -74,7 +78,7 @@ class Registers(Protocol):
 class RegisterPasses(Passes):
     """Without a strong table it sends nothing."""
 
-    kind = "registers"
+    pace = Passes.pace._replace(kind="registers")
 
     def __init__(
         self,
@@ -93,19 +97,17 @@ class RegisterPasses(Passes):
         """`ready` are the partitions in which this node is a complete owner."""
         super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
         self.registers, self._link_versions = registers, link_versions
-        self.is_idle: Callable[[], bool] = lambda: False
-        self._turn_ms = 0.0
         waiting = previous._waiting_since_ms if previous else {}
         self._waiting_since_ms: dict[NodeId, float] = {
             peer: waiting[peer] for peer in self._agendas if peer in waiting
         }
         """By linked peer, the start of the first epoch that has not finished a pass with it."""
         self._responder = _RegisterResponder(state, ready, registers)
-        self._far, self.remote = self.remote, frozenset()
+        self.far, self.remote = self.remote, frozenset()
         for agenda in self._agendas.values():  # nothing is shipped, so there is no backlog to await
             agenda.is_remote, agenda.behind = False, set()
         self.tables_changed()
-        self.pace(1.0)
+        self._pulls_max = self._pulls_max if self.far else LOCAL_PULLS
         self.uncompared: set[tuple[NodeId, TreeName]] = set()
         """After an unclean start, the trees that have yet to be pulled from each co-owner."""
         if is_unclean_start:
@@ -123,19 +125,8 @@ class RegisterPasses(Passes):
         """Return the trees with a strong table that a co-owner has too."""
         return self._agendas[peer].names if peer in self._agendas else []
 
-    def reserve_turn(self) -> Pause:
-        """Return the wait for a step. All tasks of all passes share one step per pause."""
-        now_ms = self._now().monotonic_ms
-        self._turn_ms = max(self._turn_ms + self.pause_ms, now_ms)
-        return Pause(self._turn_ms - now_ms)
-
     def handlers(self) -> dict[type[Any], Handler]:
         return {RegisterPass: self._on_message}
-
-    def pace(self, share: float) -> None:
-        super().pace(share)
-        if not self._far:
-            self._pulls_max = max(1, int(LOCAL_PULLS * share))
 
     def tables_changed(self) -> None:
         used = set(self.state.trees.copies.values())
@@ -185,7 +176,7 @@ class RegisterPasses(Passes):
             self._match(puller, names, self._now().monotonic_ms)
 
     def _count_intervals(self, peer: NodeId) -> int:
-        return INTERVALS if peer in self._far else 1
+        return INTERVALS if peer in self.far else 1
 
     def _build_puller(self, peer: NodeId, now_ms: float, in_flight_ms: float) -> Puller:
         return _RegisterPuller(self, peer, now_ms, in_flight_ms)
@@ -209,25 +200,17 @@ class RegisterPasses(Passes):
 
 
 class _RegisterPuller(Puller):
+    nodes_at_once = SLICE_NODES
+
     def __init__(
         self, host: RegisterPasses, peer: NodeId, began_ms: float, in_flight_ms: float
     ) -> None:
         super().__init__(host, peer, began_ms, in_flight_ms)
-        self._registers, self._passes = host.registers, host
+        self._registers = host.registers
+        self.requests_max = self.requests_max if peer in host.far else LOCAL_PULLS
 
     def _pack_item(self, key: ItemKey, record: bytes) -> bytes:
         return ITEM.pack(leaf_of(key), self._trees.hash_item(key, record), 0)
-
-    def _compare(
-        self, nodes: list[Node], wanted: int, offsets: dict[Node, int] | None = None
-    ) -> Steps[dict[Node, bytes]]:
-        if wanted != CHILDREN or self._passes.is_idle():
-            return (yield from super()._compare(nodes, wanted, offsets))
-        unequal: dict[Node, bytes] = {}
-        for first in range(0, len(nodes), SLICE_NODES):
-            yield self._passes.reserve_turn()
-            unequal |= yield from super()._compare(nodes[first : first + SLICE_NODES], wanted)
-        return unequal
 
     def _pull_tree(self, name: TreeName, leaves: bytes) -> Steps[None]:
         if self._trees.refusal() == DISK_FULL:  # nothing could be copied
@@ -247,14 +230,9 @@ class _RegisterPuller(Puller):
         self._check_losses(name, page.losses)
         metrics.exchange_bytes += sum(len(record) for _, record in page.items)
         rows: Rows = []
-        if self._passes.is_idle():
-            rows = self._copy(name, page.items, removals)
-            if page.items:
-                yield Pause(self._host.pause_ms)
-        else:
-            for first in range(0, len(page.items), SLICE_ROWS):
-                yield self._passes.reserve_turn()
-                rows += self._copy(name, page.items[first : first + SLICE_ROWS], removals)
+        for first in range(0, len(page.items), SLICE_ROWS):
+            yield from self._rest()
+            rows += self._copy(name, page.items[first : first + SLICE_ROWS], removals)
         # A hot item is always unsynced and a little behind, but soon overtakes this page's value.
         for _ in range(UNSYNCED_WAITS):
             if not rows:

@@ -1,5 +1,7 @@
 """Runs the tasks of one pass, so that several requests are in flight."""
 
+from collections import deque
+
 from dynamo.messages.events import Send
 from dynamo.messages.registry import Message
 from dynamo.model.types import NodeId
@@ -17,6 +19,8 @@ class RunningPass:
         self._asking: dict[int, tuple[Steps[None], Ask, float]] = {}
         """By request id, oldest first, each with its deadline."""
         self._paused: dict[Steps[None], float] = {}
+        self._unsent: deque[Ask] = deque()
+        """The requests of `_asking` that wait for an earlier one's response."""
 
     def is_over(self) -> bool:
         return not (self._asking or self._paused or self.puller.tasks)
@@ -53,7 +57,8 @@ class RunningPass:
         if type(response) is not ask.response_type:
             return None
         del self._asking[response[1]]
-        return self._resume(task, response, now_ms) + self.advance(now_ms)
+        sends = [Send(*self._unsent.popleft()[:2])] if self._unsent else []
+        return sends + self._resume(task, response, now_ms) + self.advance(now_ms)
 
     def close(self) -> None:
         for task in [*self._paused, *(task for task, _, _ in self._asking.values())]:
@@ -68,4 +73,7 @@ class RunningPass:
             self._paused[task] = now_ms + step.ms
             return []
         self._asking[step.message[1]] = task, step, now_ms + self.puller.response_timeout_ms
+        if len(self._asking) > self.puller.requests_max:
+            self._unsent.append(step)
+            return []
         return [Send(step.node, step.message)]

@@ -64,7 +64,9 @@ class ImageMerge(Rebuild):
         self._up = up
         return super().advance(up, now_ms)
 
-    def page(self, node: NodeId, page: ReplicaPage, now_ms: float) -> list[Decision]:
+    def page(
+        self, node: NodeId, page: ReplicaPage, now_ms: float, rest: ReplicaPage | None = None
+    ) -> list[Decision]:
         if not self.waits_for(node, page.id):
             return []
         partition, after = self.requested(page.id)
@@ -73,7 +75,7 @@ class ImageMerge(Rebuild):
         is_image = not (page.whole or self.is_given_up(node)) and self._disks.accepts_source(node)
         if is_image and partition not in self._disks.merged:
             self._on_image.add(partition)
-        decisions = super().page(node, page, now_ms)
+        decisions = super().page(node, page, now_ms, rest)
         is_read = page.last or partition in self._disks.merged
         if is_image and is_read and not self._has_consent:
             self._not_before_ms[partition, node] = now_ms + IMAGE_RETRY_MS

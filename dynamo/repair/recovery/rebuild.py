@@ -19,7 +19,7 @@ A local table is copied within its region. If too few sources are left there, th
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from dynamo.component import Component, Decision, Rebuilt
+from dynamo.component import Decision, PacedComponent, Rebuilt
 from dynamo.config import TableConfig
 from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import (
@@ -33,6 +33,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import Message
 from dynamo.model.placements import Placement, count_owners, intersect, restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.pacing import Pace
 from dynamo.ring.ring import Ring
 
 SCANS_MAX = 2
@@ -47,9 +48,6 @@ SCAN_TIMEOUT_MS = 5000.0
 SCAN_TIMEOUT_MS_MAX = 40_000.0
 """A late page is requested again with twice the timeout, up to this one. Then the scan is dropped.
 Raising it waits longer for a hung source; lowering it lets a slow one restart its partition."""
-PAUSE_MS = 5.0
-"""Pause between pages at full pace. Raising it favours clients on both nodes and slows the copy.
-A node that sees no client traffic does not pause."""
 FULL_RETRY_MS = 20.0
 """Delay of the next page while the store is full."""
 MISSING = "missing partitions"
@@ -74,6 +72,8 @@ class _PausedScan(NamedTuple):
     after: ItemKey
     due_ms: float
     timeout_ms: float
+    rest: ReplicaPage | None = None
+    """The rows after `after` that have arrived, but are not merged."""
 
 
 class _Quorum(NamedTuple):
@@ -85,11 +85,10 @@ class _Quorum(NamedTuple):
     """A local table's owners in each of its other regions."""
 
 
-class Rebuild(Component):
+class Rebuild(PacedComponent):
     """Tracks the missing partitions and scans their sources."""
 
-    kind = "rebuild"
-    share_min = 0.25
+    pace = Pace("rebuild", share_min=0.25)
     """Relatively high, because durability is reduced until the rebuild ends."""
 
     def __init__(
@@ -123,7 +122,6 @@ class Rebuild(Component):
         """Partitions whose current scan has returned a partial page."""
         self._scans: dict[int, _Scan] = {}
         self._paused: list[_PausedScan] = []
-        self._pause_ms = PAUSE_MS
         self._not_before_ms: dict[tuple[PartitionId, NodeId], float] = {}
         self._retry_ms = 0.0
         self._needs_recount = False
@@ -133,14 +131,10 @@ class Rebuild(Component):
         """With regions: the sources that were found to be rebuilding themselves."""
         self._unusable: dict[PartitionId, set[NodeId]] = {}
         """For the status: the sources whose last page did not count, because they rebuild too."""
-        self.is_idle: Callable[[], bool] = lambda: False
-        """Returns whether the node has seen no client traffic lately."""
+        self.merge: Callable[[NodeId, ReplicaPage, float], Sequence[Decision]] = lambda *_: ()
+        """Called with the rest of a page, as if its source had just sent it."""
         self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
         """Called with a partition and the sources read, before its completion is logged."""
-
-    def pace(self, share: float) -> None:
-        assert 0 < share <= 1, "share out of range"
-        self._pause_ms = PAUSE_MS / share
 
     def missing(self) -> int:
         """Return the number of partitions still to copy."""
@@ -187,13 +181,14 @@ class Rebuild(Component):
         self._expire_scans(up, now_ms)
         effects: list[Decision] = self._resume_scans(up, now_ms)
         up = {node for node in up if self._holds_epoch(node)}
-        scans_max = IDLE_SCANS_MAX if self.is_idle() else SCANS_MAX
+        scans_max = SCANS_MAX if self.job.governor.has_clients else IDLE_SCANS_MAX
         busy = {scan.partition for scan in self._active_scans()}
         if self._absent or self._needs_recount:  # no further page may arrive for such a partition
             self._needs_recount = False
             for partition in [at for at in self._copied if at not in busy]:
                 effects += self._finish_if_complete(partition)
-        for partition in self._copied:
+        has_time = self.job.has_time()
+        for partition in self._copied if has_time else ():
             if len(self._active_scans()) >= scans_max or not self._has_room():
                 break
             if partition in busy:
@@ -202,10 +197,12 @@ class Rebuild(Component):
                 self._omitting.discard(partition)
                 first = _PausedScan(node, partition, ItemKey(b""), now_ms, SCAN_TIMEOUT_MS)
                 effects.append(self._request_page(first, now_ms))
-        self._retry_ms = now_ms + RETRY_MS
+        self._retry_ms = now_ms + (RETRY_MS if has_time else 0.0)
         return effects
 
-    def page(self, node: NodeId, page: ReplicaPage, now_ms: float) -> list[Decision]:
+    def page(
+        self, node: NodeId, page: ReplicaPage, now_ms: float, rest: ReplicaPage | None = None
+    ) -> list[Decision]:
         """After a page was merged, schedule the next one or count the source as copied."""
         if not self.waits_for(node, page.id):
             return []
@@ -223,9 +220,9 @@ class Rebuild(Component):
         else:
             self._unusable.setdefault(partition, set()).add(node)
         if whole and not page.last and page.items:
-            due_ms = now_ms + (0.0 if self.is_idle() else self._pause_ms)
             timeout_ms = min(max(SCAN_TIMEOUT_MS, 2 * (now_ms - scan.sent_ms)), SCAN_TIMEOUT_MS_MAX)
-            self._paused.append(_PausedScan(node, partition, page.items[-1][0], due_ms, timeout_ms))
+            after = page.items[-1][0]
+            self._paused.append(_PausedScan(node, partition, after, now_ms, timeout_ms, rest))
             return []
         if not whole or not page.last:
             self._not_before_ms[partition, node] = now_ms + RETRY_MS
@@ -359,18 +356,22 @@ class Rebuild(Component):
                 self._not_before_ms[partition, node] = now_ms + RETRY_MS
 
     def _resume_scans(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Request the next pages that are due. Drop scans whose source has disconnected."""
-        paused, self._paused = self._paused, []
+        """Merge or request the next rows that are due. Drop scans whose source has disconnected."""
         effects: list[Decision] = []
-        for scan in paused:
-            if scan.due_ms > now_ms:
-                self._paused.append(scan)
-            elif scan.node not in up or scan.partition not in self._copied:
+        while (due := [each for each in self._paused if each.due_ms <= now_ms]) and (
+            self.job.has_time()
+        ):
+            self._paused.remove(scan := due[0])
+            if scan.node not in up or scan.partition not in self._copied:
                 continue
-            elif self._has_room():
-                effects.append(self._request_page(scan, now_ms))
-            else:
+            if not self._has_room():
                 self._paused.append(scan._replace(due_ms=now_ms + FULL_RETRY_MS))
+            elif scan.rest is None:
+                effects.append(self._request_page(scan, now_ms))
+            else:  # Backdated, so that the next page gets the same timeout.
+                sent_ms = now_ms - scan.timeout_ms / 2
+                self._scans[scan.rest.id] = _Scan(*scan[:3], sent_ms, scan.timeout_ms)
+                effects += self.merge(scan.node, scan.rest, now_ms)
         return effects
 
     def _pick_source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:

@@ -9,6 +9,7 @@ As in the daemon, the node's identity is durable before it sends anything.
 """
 
 from collections.abc import Callable
+from itertools import count
 from math import inf
 from typing import Any, Protocol
 
@@ -63,6 +64,8 @@ from dynamo.transactions.dynamodb import catalog_rules
 
 TICK_MS = 5.0
 POLL_MS = 1.0
+SLICE_COST_MS = 0.25
+"""What a background job's work costs between two readings of the governor's clock."""
 VALIDATED_EVERY, BACKGROUND_VALIDATED_EVERY = 6, 24
 """Events between invariant checks. Violations persist, and checking every event would cost 10%."""
 REJOIN_REQUIRED = "must rejoin"
@@ -173,6 +176,7 @@ class Process:
         self.core = core = NodeCore(
             environment.config, identity, engine, metrics, membership, decided.missing
         )
+        core.governor.read_clock_ms = count(0.0, SLICE_COST_MS).__next__
         core.archive.identify_store("", (*decided.history, decided.number))
         core.guard_against_rollback(decided)
         self.handshake = Handshake(core, engine, decided, find_link=self.links.find_link)

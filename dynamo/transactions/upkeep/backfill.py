@@ -99,8 +99,8 @@ async def _locate(engine: Engine, table: str, job: str) -> Slot:
 class SharedBackfill:
     def __init__(self, engine: Engine, replicas: LocalReplicas, ref: TableRef) -> None:
         self._engine, self._store, self._replicas, self._ref = engine, engine.store, replicas, ref
-        self._pacer = Pacer(engine.store, BACKFILL, replicas.measure_share)
-        self._distant_pacer = Pacer(engine.store, DISTANT_BACKFILL, replicas.measure_share)
+        self._pacer = Pacer(engine.store, BACKFILL, replicas.governor)
+        self._distant_pacer = Pacer(engine.store, DISTANT_BACKFILL, replicas.governor)
         self._generation = self._done = self._rank_max = 0
         self._fenced_ms = self.advanced_ms = engine.store.now_ms()
         """`advanced_ms` is when this node last swept a page, or learned of a finished partition."""

@@ -54,7 +54,7 @@ class DueItems(ABC):
         self._directory, self._failures = directory, failures
         self._agenda, self._turns = Agenda(AGENDA_BYTES_MAX), TurnLimit(engine.store)
         self._visits, self._has_room = 0, asyncio.Event()
-        self._pacer = Pacer(engine.store, DUE_ITEMS, replicas.measure_share)
+        self._pacer = Pacer(engine.store, DUE_ITEMS, replicas.governor)
         self._running: dict[Slot, int] = {}
         """When the work on each item in progress began."""
         self._failed: Slot | None = None

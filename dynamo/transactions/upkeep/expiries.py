@@ -75,7 +75,7 @@ class Expiries(DueItems):
 
     async def run_scans(self) -> None:
         """Advance all scans in turn, so that a large table delays no other."""
-        pacer, compact_ms = Pacer(self._store, LOCAL_SCAN, self._replicas.measure_share), 0.0
+        pacer, compact_ms = Pacer(self._store, LOCAL_SCAN, self._replicas.governor), 0.0
         while True:
             if self._store.now_ms() >= compact_ms:
                 compact_ms = self._store.now_ms() + 1000 * COMPACT_S

@@ -162,7 +162,7 @@ class NodeUpkeep:
                         running[name] = tasks.create_task(self._finish_table_change(name))
 
     async def _finish_table_change(self, name: str) -> None:
-        pacer = Pacer(self._store, LOCAL_SCAN, self._replicas.measure_share)
+        pacer = Pacer(self._store, LOCAL_SCAN, self._replicas.governor)
         lifecycle = TableLifecycle(self._engine, pacer)
         with self._failures.catch(name):
             current = await self._engine.catalog.read(name, self._store.now_ms() + TIMEOUT_MS)
@@ -212,7 +212,7 @@ class NodeUpkeep:
 
     async def _sweep(self, ref: TableRef, id: int, *, is_full: bool, is_rows: bool = False) -> None:
         replicas = self._replicas
-        pacer = self._garbage = GarbagePacer(self._store, replicas.measure_share)
+        pacer = self._garbage = GarbagePacer(self._store, replicas.governor)
         for partition in range(replicas.partitions):
             if replicas.find_rank(id, partition) != 0:
                 continue

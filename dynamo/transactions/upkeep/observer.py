@@ -32,7 +32,7 @@ class ReplicaObserver:
         self._store, self._replicas, self._directory = store, replicas, directory
         self._expiries, self._changes, self._failures = expiries, changes, failures
         self._turns = TurnLimit(store)
-        self._pacer = Pacer(store, LOCAL_SCAN, replicas.measure_share)
+        self._pacer = Pacer(store, LOCAL_SCAN, replicas.governor)
         self._placement = replicas.placement
         self._logged: set[int] = set()
         self._observed: set[int] = set()

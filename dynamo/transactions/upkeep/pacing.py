@@ -3,10 +3,10 @@
 A job runs its steps in batches. Its requests wait in the same queues as those of clients, on every
 owner, so a batch that takes much longer than a single step also delays clients. Beside clients, a
 batch therefore grows only while it takes at most LATENCY_FACTOR times as long as a single step.
-If client latency rises all the same, the background throttle lowers its share. That shrinks the
+If requests wait all the same, the governor lowers its share (dynamo.pacing). That shrinks the
 batches further, and adds pauses between them.
 
-Invariant: at the throttle's full share, a job pauses no more than on an idle node.
+Invariant: at the full share, a job pauses no more than on an idle node.
 """
 
 import asyncio
@@ -16,11 +16,12 @@ from itertools import islice
 from math import ceil
 from typing import NamedTuple
 
+from dynamo.pacing import Governor, Pace
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.storage.port import Store
 
-PAUSE_MS_MAX = 1000.0
-"""The longest pause, so that a request that timed out does not stop the work for minutes."""
+WORK_SHARE = 0.25
+"""The part of a batch's time that it spends on this node's event loop, rather than waiting."""
 STEPS_MAX = 64
 """Steps in flight among all the runs that share a pacer. Further ones wait."""
 TURN_ITEMS = 16
@@ -38,27 +39,23 @@ would take the delay from the others' batches for normal."""
 CLOCK_RESOLUTION_MS = 1.0
 
 
-class Pace(NamedTuple):
-    """The share of the time for which a kind of work runs, and its items at once."""
+class Batches(NamedTuple):
+    """The pace of a kind of upkeep, and its items at once at the full and the lowest share."""
 
-    duty: float
+    pace: Pace
     width: int
-    """Both apply while no client is delayed."""
-    duty_min: float = 0.0
     width_min: int = 1
-    pause_share: float = 1.0
-    """The throttle's share below which `duty` falls in proportion."""
 
 
-FULL_SPEED = Pace(1.0, 64, duty_min=1.0, width_min=64)
-DUE_ITEMS = Pace(1.0, 32, duty_min=0.5, width_min=32)
+FULL_SPEED = Batches(Pace(share_min=1.0), 64, 64)
+DUE_ITEMS = Batches(Pace(share_min=0.5), 32, 32)
 """Expiry and publishing must keep up with the clients' writes, so they slow down least."""
-BACKFILL = Pace(1.0, 32, pause_share=1 / 16)
+BACKFILL = Batches(Pace(duty=16.0), 32)
 """Queries wait for a backfill, so it pauses only if smaller batches have not helped."""
-DISTANT_BACKFILL = Pace(1.0, 32)
+DISTANT_BACKFILL = Batches(Pace(), 32)
 """A backfill across regions runs many batches at once, so it needs the pauses sooner."""
-LOCAL_SCAN = Pace(0.5, 64, duty_min=0.05, width_min=16)
-GARBAGE = Pace(0.05, 16)
+LOCAL_SCAN = Batches(Pace(share_min=0.1, duty=0.5), 64, 16)
+GARBAGE = Batches(Pace(duty=0.05), 16)
 """The search for garbage. Where a sweep finds much of it, it goes on at the pace of DUE_ITEMS."""
 
 
@@ -88,12 +85,6 @@ class TurnLimit:
         await asyncio.sleep(pause_s)
 
 
-def compute_pause_ratio(pace: Pace, share: float | None) -> float:
-    """Return the pause after some work, as a multiple of the time that the work took."""
-    slowdown = 1.0 if share is None else min(share / pace.pause_share, 1.0)
-    return 1 / max(pace.duty * slowdown, pace.duty_min) - 1
-
-
 class _BatchSize:
     """Finds how many steps at once take LATENCY_FACTOR times as long as one step."""
 
@@ -116,20 +107,17 @@ class _BatchSize:
 
 
 class Pacer:
-    def __init__(
-        self, store: Store, pace: Pace, measure_share: Callable[[], float | None] = lambda: None
-    ) -> None:
-        """`measure_share` is that of `LocalReplicas`."""
-        self._store, self._pace, self._measure_share = store, pace, measure_share
+    def __init__(self, store: Store, batches: Batches, governor: Governor | None = None) -> None:
+        self._store, self._batches, self._governor = store, batches, governor or Governor()
         self._size, self._slots = _BatchSize(), asyncio.Semaphore(STEPS_MAX)
 
     @property
     def width(self) -> int:
         """How many items to handle at once."""
-        pace, share = self._pace, self._measure_share()
-        if share is None:
-            return pace.width
-        return max(min(int(self._size.steps), ceil(pace.width * share)), pace.width_min)
+        _, width, width_min = self._batches
+        if not self._governor.has_clients:
+            return width
+        return max(min(int(self._size.steps), ceil(width * self._governor.share)), width_min)
 
     def record_garbage(self, found: int, examined: int) -> None:
         """Report the result of a sweep's last page."""
@@ -138,7 +126,7 @@ class Pacer:
         """Run steps, some at a time. Raises the first error."""
         steps, store, size = iter(steps), self._store, self._size
         while True:
-            adapts = self._pace.width_min == 1 and self._measure_share() is not None
+            adapts = self._batches.width_min == 1 and self._governor.has_clients
             is_probe = adapts and size.needs_probe(store.wall_ms())
             if not (batch := [*islice(steps, 1 if is_probe else self.width)]):
                 return
@@ -156,24 +144,25 @@ class Pacer:
 
     async def rest(self, started_ms: float) -> None:
         """Pause in proportion to the work that began at `started_ms`."""
-        if ratio := compute_pause_ratio(self._pace, self._measure_share()):
-            pause_ms = (self._store.now_ms() - started_ms) * ratio
-            await asyncio.sleep(min(pause_ms, PAUSE_MS_MAX) / 1000)
+        took_ms = self._store.now_ms() - started_ms
+        self._governor.record_work(WORK_SHARE * took_ms)
+        if pause_ms := self._governor.find_pause_ms(self._batches.pace, took_ms):
+            await asyncio.sleep(pause_ms / 1000)
 
 
 class GarbagePacer(Pacer):
     """Speeds up while over a tenth of what a sweep reads is garbage, which bounds that share."""
 
-    def __init__(self, store: Store, measure_share: Callable[[], float | None]) -> None:
-        super().__init__(store, GARBAGE, measure_share)
+    def __init__(self, store: Store, governor: Governor) -> None:
+        super().__init__(store, GARBAGE, governor)
         self._started_ms, self._garbage_share = store.now_ms(), 0.0
 
     def record_garbage(self, found: int, examined: int) -> None:
         if examined:
             weight = min(1.0, examined / STEPS_MAX)
             self._garbage_share += weight * (found / examined - self._garbage_share)
-            self._pace = DUE_ITEMS if self._garbage_share > 0.1 else GARBAGE
+            self._batches = DUE_ITEMS if self._garbage_share > 0.1 else GARBAGE
 
     def measure_lag_s(self) -> float:
         """Return the sweep's age while it finds that much garbage, and otherwise 0."""
-        return 0.0 if self._pace is GARBAGE else (self._store.now_ms() - self._started_ms) / 1000
+        return 0.0 if self._batches is GARBAGE else (self._store.now_ms() - self._started_ms) / 1000

@@ -7,6 +7,7 @@ from collections.abc import Collection, Hashable
 from typing import NamedTuple, Protocol
 
 from dynamo.due.index import DueIndex
+from dynamo.pacing import Governor
 from dynamo.transactions.storage.port import Slot
 
 
@@ -67,5 +68,6 @@ class LocalReplicas(Protocol):
     async def is_empty(self, table: int, partition: int) -> bool:
         """Return whether this node has no register or row of the table in a partition."""
 
-    def measure_share(self) -> float | None:
-        """Return the background throttle's share, or None while the node has no client load."""
+    @property
+    def governor(self) -> Governor:
+        """The node's load signal."""

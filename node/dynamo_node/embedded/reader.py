@@ -96,6 +96,7 @@ def count_reads(node: Node, pid: int, keys: list[ItemKey]) -> None:
     for key in keys:
         by_table[key[2:6]].append(key)
     kernel, now_ms = node.kernel, time.monotonic() * 1000
+    node.core.governor.record_requests(len(keys), 0.0, now_ms)
     for group in by_table.values():
         request = REPLICA_GETS, 0, 0, group
         kernel.state.metrics.replica_get_ok.observe(0.0, len(group))

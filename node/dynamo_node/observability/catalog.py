@@ -207,8 +207,8 @@ CATALOG: dict[str, list[MetricSpec]] = {
         MetricSpec(
             "gauge",
             "background_share",
-            "Fraction of full speed allowed to background work; falls while client p99 exceeds "
-            "twice its baseline. Kinds: `endings` (expiry and tombstone GC), "
+            "Fraction of full speed allowed to background work; falls while requests wait "
+            "behind its steps. Kinds: `endings` (expiry and tombstone GC), "
             "`due index` (its scan after an upgrade), `passes` (anti-entropy between regions), "
             "`exchange` (within a region), `handoff`, "
             "`registers` and `register sweep` (anti-entropy and sweep of strong tables), "

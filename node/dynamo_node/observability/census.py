@@ -27,10 +27,8 @@ from dynamo.records.codec import decode_record, live_payloads
 from dynamo.strong.stored import read_register
 from dynamo.toolkit.process import real_time as time
 from dynamo.transactions.storage.envelope import decode_envelope
-from dynamo.transactions.upkeep.pacing import LOCAL_SCAN, compute_pause_ratio
+from dynamo.transactions.upkeep.pacing import LOCAL_SCAN
 from dynamo_node.runtime.node import Node
-from dynamo_node.transactions.client_load import ClientLoad
-from dynamo_node.transactions.kernel_replicas import KernelReplicas
 
 CPU_SHARE = 0.01
 """Raising it: large tables are counted more often, at that cost in throughput."""
@@ -122,7 +120,6 @@ class Census:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
         self._running: dict[TableId, _Count] = {}
         self._finished: dict[TableId, _Count] = {}
         self._credit_s, self._credited_s = CREDIT_MAX_S, time.monotonic()
@@ -189,8 +186,10 @@ class Census:
             began_s = time.thread_time()
             is_blocked = self._step(time.monotonic() + STEP_S)
             spent_s = time.thread_time() - began_s
-            if self._charge(spent_s) <= 0 and (share := self._replicas.measure_share()):
-                await asyncio.sleep(spent_s * compute_pause_ratio(LOCAL_SCAN, share))
+            governor = self._node.core.governor
+            governor.record_work(spent_s * 1000)
+            if self._charge(spent_s) <= 0 and governor.has_clients:
+                await asyncio.sleep(governor.find_pause_ms(LOCAL_SCAN.pace, spent_s * 1000) / 1000)
             else:
                 await asyncio.sleep(PREFETCH_RETRY_MS / 1000 if is_blocked else 0)
 

@@ -69,8 +69,6 @@ from dynamo_node.runtime.peering import keep_linked
 from dynamo_node.runtime.space_check import SpaceCheck
 from dynamo_node.runtime.status import LocalStatus, budget_of
 from dynamo_node.runtime.storage_driver import StorageDriver
-from dynamo_node.transactions.client_load import ClientLoad
-from dynamo_node.transactions.kernel_replicas import KernelReplicas
 from dynamo_node.transactions.native import serve_transactions
 from dynamo_node.transactions.runner import run_engine
 
@@ -146,8 +144,7 @@ async def running_node(
     async with AsyncExitStack() as stack:
         interval = me.interval_ms if me.durability == "interval" else None
         driver = StorageDriver(store, node.persisted, node.fail, metrics, interval)
-        replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
-        driver.background_share = replicas.measure_share
+        driver.governor = core.governor
         stack.push_async_callback(_close_engine, store, node)
         await stack.enter_async_context(driver)
         node.driver, node.start_commit, node.tls = driver, driver.kick, tls

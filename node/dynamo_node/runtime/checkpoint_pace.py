@@ -2,7 +2,7 @@
 
 Replicas take the same writes, so they checkpoint at the same time, and no quorum avoids them. A
 checkpoint therefore runs as slowly as the memtable and the log allow, and more slowly still while
-client latency is degraded. If it cannot pause that long, its pace is even: a checkpoint that
+the governor's share is low. If it cannot pause that long, its pace is even: a checkpoint that
 hurries at the end sets the tail latency.
 """
 
@@ -11,7 +11,7 @@ from dynamo.storage.port import EngineFigures
 IDLE_PAUSE_SHARE = 1.0
 """The pause after a slice, as a multiple of the time it took, on a node without requests."""
 PAUSE_SHARE, DEGRADED_PAUSE_SHARE = 7.0, 15.0
-"""The same with requests, and its limit while their latency is degraded. Raising them: less of a
+"""The same with requests, and its limit at a low share. Raising them: less of a
 core goes to checkpoints, and compaction falls behind at a lower write rate."""
 PAUSE_S_MAX = 0.2
 """Raising it: a burst of writes gets further ahead of a pausing checkpoint."""
@@ -42,7 +42,7 @@ def choose_pause_share(
     """Return the pause after a slice, as a multiple of the time that the slice took.
 
     `first` is from the start of the checkpoint, `elapsed_s` ago; slices took `worked_s` of that.
-    `background_share` is that of `dynamo.repair.throttle`, or None while there are no requests.
+    `background_share` is that of `dynamo.pacing.Governor`, or None while there are no requests.
     """
     if measure_fill(now) >= FULL_SPEED_FILL:
         return 0.0

@@ -20,6 +20,7 @@ import structlog
 
 from dynamo.errors import StorageFailed
 from dynamo.metrics import Metrics
+from dynamo.pacing import Governor
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, WriteGroup
@@ -75,7 +76,7 @@ class StorageDriver:
         self.is_closing = False
         """Once set, no new work may be started on the engine."""
         self._busy = False
-        self.background_share: Callable[[], float | None] = lambda: None
+        self.governor = Governor()
         """Returns the share of its full pace that client latency allows; None without clients."""
         self._checkpointing: asyncio.Task[None] | None = None
         self._timers: list[asyncio.TimerHandle] = []
@@ -176,9 +177,9 @@ class StorageDriver:
                 await self._run_slice(piece)
                 now, figures = time.perf_counter(), self._engine.figures()
                 worked_s += now - slice_started
-                share = choose_pause_share(
-                    first, figures, now - started, self.background_share(), worked_s
-                )
+                self.governor.record_work((now - slice_started) * 1000)
+                allowed = self.governor.share if self.governor.has_clients else None
+                share = choose_pause_share(first, figures, now - started, allowed, worked_s)
                 if share and not self.is_closing:
                     await asyncio.sleep(min((now - slice_started) * share, PAUSE_S_MAX))
             self._engine.checkpointed(checkpoint)

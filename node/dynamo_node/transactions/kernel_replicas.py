@@ -14,8 +14,8 @@ from dynamo.model.keys import (
     table_bounds,
 )
 from dynamo.model.types import ItemKey, PartitionId, TableId
+from dynamo.pacing import Governor
 from dynamo.ports import PREFETCH_RETRY_MS
-from dynamo.repair.throttle import BackgroundThrottle
 from dynamo.replica.change_reader import CHANGES_AT_ONCE, FOREIGN_POSITION
 from dynamo.strong.stored import read_register
 from dynamo.transactions.storage.layout import name_items
@@ -29,9 +29,8 @@ _TABLE_BYTES = slice(len(REGISTERS[0]) + 2, len(REGISTERS[0]) + 6)
 
 
 class KernelReplicas(LocalReplicas):
-    def __init__(self, get_kernel: Callable[[], Kernel], has_load: Callable[[], bool]) -> None:
-        """`has_load` returns whether clients are using the node."""
-        self._get_kernel, self._has_load = get_kernel, has_load
+    def __init__(self, get_kernel: Callable[[], Kernel]) -> None:
+        self._get_kernel = get_kernel
         self.position = FOREIGN_POSITION
 
     @property
@@ -116,11 +115,9 @@ class KernelReplicas(LocalReplicas):
             after, until = register_key(after), register_key(until)
         return not await self._read_rows(after, until, 1)
 
-    def measure_share(self) -> float | None:
-        if not self._has_load():
-            return None
-        components = reversed(self._get_kernel().components.scheduler.components)
-        return next(each.share for each in components if isinstance(each, BackgroundThrottle))
+    @property
+    def governor(self) -> Governor:
+        return self._get_kernel().components.governor
 
     def _place(self, slot: Slot) -> tuple[PartitionId, ItemKey]:
         return self._get_kernel().state.place(TableId(slot.table), slot.key, slot.sort_key)

@@ -80,7 +80,7 @@ async def serve_transactions(node: Node) -> AsyncIterator[None]:
     """Run the node's service within the context, and let its commits finish on exit."""
 
     def begin_request() -> Engine:
-        node.api_requests += 1
+        node.count_api_request()
         offload.enable()
         return node.transactions.get()
 

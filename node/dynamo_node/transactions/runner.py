@@ -14,7 +14,6 @@ from dynamo_node.api.node_api import Request, Response
 from dynamo_node.api.operation_ids import OperationIds
 from dynamo_node.api.service import ApiService
 from dynamo_node.runtime.node import Node
-from dynamo_node.transactions.client_load import ClientLoad
 from dynamo_node.transactions.kernel_replicas import KernelReplicas
 from dynamo_node.transactions.store import NodeEngine
 
@@ -70,7 +69,7 @@ async def _maintain(node: Node, engine: NodeEngine) -> None:
     while True:
         may_run = node.kernel.state.protocol >= V_NODE_TRANSACTIONS and node.core.clock.is_checked()
         if may_run and node.table_by_name(CATALOG) and node.is_serving():
-            replicas = KernelReplicas(lambda: node.kernel, ClientLoad(node).is_present)
+            replicas = KernelReplicas(lambda: node.kernel)
             engine.upkeep = NodeUpkeep(engine.get(), replicas)
             await engine.upkeep.run()
             engine.upkeep = None

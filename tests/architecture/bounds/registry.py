@@ -917,6 +917,7 @@ OTHER_LIMITS: dict[str, str] = {
     **SHOP_OTHER_LIMITS,
     **SHOP_DATA_OTHER_LIMITS,
     **SHOP_FULFILMENT_OTHER_LIMITS,
+    "dynamo.repair.passes.puller:Puller.requests_max": "concurrency of a pass; its tasks wait",
     **SHOP_CATALOG_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""

@@ -37,6 +37,7 @@ def lose_disk(cluster: MembershipCluster) -> None:
 @pytest.fixture
 def stalled_copies(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.repair.recovery.rebuild.SCANS_MAX", 0)
+    monkeypatch.setattr("dynamo.repair.recovery.rebuild.IDLE_SCANS_MAX", 0)
 
 
 @pytest.fixture
@@ -129,6 +130,7 @@ def test_a_node_that_gains_the_item_later_rejects_it(
     monkeypatch.undo()
     cluster.pass_ms(3000)
     monkeypatch.setattr("dynamo.repair.recovery.rebuild.SCANS_MAX", 0)
+    monkeypatch.setattr("dynamo.repair.recovery.rebuild.IDLE_SCANS_MAX", 0)
     monkeypatch.setattr(RingChange, "is_ready", lambda *_: False)
     assert cluster.admin(N1, "leave", N2).verdict == "won"
     cluster.pass_ms(100)

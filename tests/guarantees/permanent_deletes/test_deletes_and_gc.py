@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from disk_cluster import CART, SESSION, DiskCluster, done
-from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, long_slices, new_cluster, raw, removed
+from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
 
 from dynamo.errors import Code
 from dynamo.merkle.forest import Forest
@@ -18,8 +18,6 @@ from dynamo.records.record import Record
 from dynamo.repair.anti_entropy.sweep import Sweep
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.boot import ROLLED_BACK
-
-__all__ = ["long_slices"]
 
 
 @pytest.fixture

@@ -18,18 +18,11 @@ from dynamo.messages.ttl import TouchResponse
 from dynamo.model.types import NodeId
 from dynamo.records.codec import decode_document_value
 from dynamo.records.record import siblings
-from dynamo.repair import throttle
 
 KEY = b"cart of alice"
 NODES = ("n1", "n2", "n3")
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 TTL_MS = 4 * MINUTE_MS
-
-
-@pytest.fixture(autouse=True)
-def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slow the background throttle's timer, which would dominate hours of simulated time."""
-    monkeypatch.setattr(throttle, "SLICE_MS", float(HOUR_MS))
 
 
 @pytest.fixture

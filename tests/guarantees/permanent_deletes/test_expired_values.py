@@ -15,19 +15,12 @@ from dynamo.messages.ttl import FOREVER_MS, TouchResponse
 from dynamo.model.types import NodeId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.records.codec import encode_record
-from dynamo.repair import throttle
 from dynamo.storage.engine import LogEngine
 
 KEY = b"alice"
 NODES = ("n1", "n2", "n3")
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 TTL_MS = 30 * MINUTE_MS
-
-
-@pytest.fixture(autouse=True)
-def long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slow the background throttle's timer, which would dominate hours of simulated time."""
-    monkeypatch.setattr(throttle, "SLICE_MS", float(HOUR_MS))
 
 
 def new_cluster(

@@ -6,7 +6,7 @@ owners agreed, records restored later would be dropped as stale.
 
 import pytest
 from disk_cluster import CART, CLIENT, DiskCluster, done
-from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, long_slices, new_cluster, raw, removed
+from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
 
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
@@ -17,8 +17,6 @@ from dynamo.messages.snapshot import (
     PutRestored,
     Restored,
 )
-
-__all__ = ["long_slices"]
 
 DELETED, KEPT = KEYS[:6], KEYS[6:]
 

@@ -91,7 +91,7 @@ def test_returning_node_holds_the_strong_and_lww_writes_that_it_missed(tmp_path:
     assert all(each["messages"] > 0 for each in report["comparisons"])
 
 
-@pytest.mark.parametrize("job", list(Job))
+@pytest.mark.parametrize("job", Job.ALL.expand())
 def test_a_background_job_is_timed_with_and_without_load(tmp_path: Path, job: Job) -> None:
     done = run_bench(tmp_path, "behind", "--job", job, "--keys", "1000", "--json")
     assert done.stdout, done.stderr

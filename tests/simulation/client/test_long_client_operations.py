@@ -59,7 +59,6 @@ def simulate(
 async def wait_an_hour(simulation: Simulation) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(simulated_loop, "GRAIN_MS", 100.0)
-        patch.setattr("dynamo.repair.throttle.SLICE_MS", 60_000.0)
         await simulation.passing(HOUR_MS)
 
 

@@ -3,7 +3,6 @@
 import pytest
 from distant_regions import DistantRegions
 
-from dynamo.repair.throttle import BackgroundThrottle
 from dynamo_client import Database
 
 pytestmark = pytest.mark.slow
@@ -91,9 +90,6 @@ def test_requests_across_regions_do_not_throttle_repair() -> None:
             await db.strong("stock").put("k", number)
             await write("cart", 8)
         for machine in simulation.regions.list_machines("eu"):
-            throttle = machine.process.kernel.components.scheduler.components[-1]
-            assert isinstance(throttle, BackgroundThrottle)
-            assert throttle.baseline_ms < 10
-            assert throttle.share >= 0.5
+            assert machine.process.core.governor.share == 1
 
     DistantRegions().run(scenario)

@@ -395,7 +395,7 @@ def test_upkeep_belongs_to_the_home_until_that_is_lost() -> None:
             found = set()
             for name, machine in simulation.cluster.machines.items():
                 if (process := machine.process) is not None:
-                    replicas = KernelReplicas(lambda at=process: at.kernel, lambda: False)
+                    replicas = KernelReplicas(lambda at=process: at.kernel)
                     table = replicas.find_table("tx.orders")
                     if any(replicas.find_rank(table, at) == 0 for at in range(SHAPE.partitions)):
                         found.add(name[:2])

@@ -8,7 +8,6 @@ from request_simulation.scenario import CLUSTER
 from simulated_loop import Simulation
 from simulated_regions import RegionSimulation
 
-from dynamo.repair.throttle import BackgroundThrottle
 from dynamo.strong import increment_pauses
 from dynamo.strong.increment_pauses import PAUSE_MS
 from dynamo_client import Conflict
@@ -120,25 +119,3 @@ def test_a_forgotten_conflict_starts_no_pause(monkeypatch):
 def test_too_many_held_increments_end_the_pause(monkeypatch):
     monkeypatch.setattr(increment_pauses, "HELD_INCREMENTS_MAX", 3)
     test_increments_are_not_held(3, {}, 1000)
-
-
-def test_pauses_do_not_throttle_background_work(monkeypatch):
-    throttles, create = [], BackgroundThrottle.__init__
-
-    def record(throttle, **arguments):
-        create(throttle, **arguments)
-        throttles.append(throttle)
-
-    async def scenario(simulation, db):
-        table = db.strong("strong")
-        async with incrementing(simulation, table, gap_ms=30) as latencies_ms:
-            await simulation.passing(3000)
-            for _ in range(10):
-                await lose_a_write(table)
-                await lose_a_write(table)
-                await simulation.passing(4 * PAUSE_MS)
-        assert max(latencies_ms) > PAUSE_MS / 2
-        assert {throttle.share for throttle in throttles} == {1}
-
-    monkeypatch.setattr(BackgroundThrottle, "__init__", record)
-    Simulation(0, CLUSTER).run(scenario)

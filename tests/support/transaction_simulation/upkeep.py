@@ -41,7 +41,7 @@ async def _serve(simulation: Simulation, machine: Machine, counts: Counter[str])
         process = machine.process
         if process is None or process.kernel is None:
             continue
-        replicas = KernelReplicas(lambda process=process: process.kernel, lambda: False)
+        replicas = KernelReplicas(lambda process=process: process.kernel)
         if not replicas.find_table(CATALOG):
             continue
         with suppress(Unavailable):

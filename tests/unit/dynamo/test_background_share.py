@@ -1,27 +1,28 @@
-"""The background throttle inside a node."""
+"""The governor inside a node."""
 
 import pytest
 from disk_cluster import DiskCluster
 
-from dynamo.messages.kv import REPLICA_GET
-from dynamo.model.load import Caller
+from dynamo.messages.events import Received
+from dynamo.messages.kv import REPLICA_GET, STATUS_REQUEST
 
 STEP_MS = 100
 
 
-def load(cluster: DiskCluster, ms: int, disk_ms: int) -> None:
+def load(cluster: DiskCluster, ms: int, disk_ms: int = 0) -> None:
     """Send ten puts every 100 ms to disks with this latency."""
     for _ in range(ms // STEP_MS):
         for machine in cluster.machines.values():
             machine.disk_stopped = disk_ms > 0
         for number in range(10):
             cluster.begin_put("n1", b"key-%d" % number, b"value")
-        cluster.settle()
+            cluster.settle()
+            cluster.now_ms += 3
         cluster.pass_ms(disk_ms)
         for machine in cluster.machines.values():
             machine.disk_stopped = False
         cluster.settle()
-        cluster.pass_ms(STEP_MS - disk_ms)
+        cluster.pass_ms(STEP_MS - 30 - disk_ms)
 
 
 def shares(cluster: DiskCluster, at: str = "n1") -> dict[str, float]:
@@ -29,27 +30,44 @@ def shares(cluster: DiskCluster, at: str = "n1") -> dict[str, float]:
     return found
 
 
+def list_loaded(cluster: DiskCluster) -> list[str]:
+    return [name for name, core in cluster.cores.items() if core.governor.has_clients]
+
+
 @pytest.mark.compiled
 @pytest.mark.slow
-def test_the_share_falls_within_two_seconds_and_returns() -> None:
+def test_a_slow_disk_does_not_lower_the_share() -> None:
     cluster = DiskCluster()
-    load(cluster, 3000, 0)
-    assert set(shares(cluster).values()) == {1.0}
-    load(cluster, 2000, 60)
-    low = shares(cluster)
-    assert low["exchange"] <= 1 / 8
-    assert low["sweep"] == low["exchange"]
-    assert low["rebuild"] == 0.25, "rebuild keeps its minimum"
-    assert set(shares(cluster, "n2").values()) == {1.0}, "n2 has no clients"
-    load(cluster, 10_000, 0)
+    load(cluster, 1000)
+    load(cluster, 2000, disk_ms=60)
     assert set(shares(cluster).values()) == {1.0}
 
 
-def test_direct_reads_lower_the_share_only_once_they_wait() -> None:
+@pytest.mark.slow
+def test_every_replica_notices_clients_but_no_repair_counts_as_one() -> None:
+    cluster = DiskCluster(5)
+    cluster.crash("n3")
+    load(cluster, 1000)
+    assert list_loaded(cluster) == ["n1", "n2", "n4", "n5"]
+    cluster.pass_ms(1000)
+    cluster.start("n3")
+    for number in range(300):
+        cluster.feed("n1", Received(7, [(STATUS_REQUEST, number)]))
+        cluster.pass_ms(10)
+        assert not list_loaded(cluster)
+    assert not any(core.kernel.hints.kept() for core in cluster.cores.values())
+
+
+@pytest.mark.compiled
+@pytest.mark.parametrize("worked_ms", [0, 8])
+def test_waiting_reads_lower_the_share_only_beside_a_job(worked_ms: int) -> None:
     cluster = DiskCluster()
     state = cluster.kernel("n1").state
     _, key = state.place(next(iter(state.tables)), b"key", b"")
-    for took_ms, share in ((0.2, 1.0), (0.2, 1.0), (20.0, 0.5)):
-        state.load.count(Caller(), [(REPLICA_GET, 1, key, None)] * 50, state.tables, took_ms, 0.0)
-        cluster.pass_ms(500)
-        assert shares(cluster)["exchange"] == share
+    for number in range(200):
+        cluster.cores["n1"].governor.record_work(worked_ms)
+        cluster.feed("n1", Received(7, [(REPLICA_GET, number, key, None)], 20.0))
+        cluster.pass_ms(10)
+    found = shares(cluster)
+    assert (found["exchange"], found["rebuild"]) == ((0.031, 0.25) if worked_ms else (1, 1))
+    assert set(shares(cluster, "n2").values()) == {1.0}

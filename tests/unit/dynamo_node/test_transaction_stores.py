@@ -2,8 +2,7 @@
 
 import asyncio
 import time
-from itertools import count
-from types import SimpleNamespace
+from math import inf
 
 import pytest
 from cluster_process import pause
@@ -14,8 +13,7 @@ from dynamo.transactions.storage.port import ABSENT, Segment, Slot, SortRange, S
 from dynamo_client import Field, Index, connect
 from dynamo_client.transactions.manager import Transactions
 from dynamo_node import LocalCluster
-from dynamo_node.transactions import client_load, runner
-from dynamo_node.transactions.kernel_replicas import KernelReplicas
+from dynamo_node.transactions import runner
 
 pytestmark = pytest.mark.slow
 
@@ -202,25 +200,19 @@ async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatc
 
 
 async def test_only_the_requests_of_clients_count_as_load(cluster, db, monkeypatch):
-    node, clock = cluster.node("n1"), SimpleNamespace(monotonic=count(1).__next__)
-    store = node.transactions.get().store
-    slot = Slot(await create(store, "registers", True), b"k")
-    load = client_load.ClientLoad(node)
-    monkeypatch.setattr(client_load, "time", clock)
-    replicas = KernelReplicas(lambda: node.kernel, load.is_present)
-    replicas.measure_share()
-    await asyncio.gather(*(store.read(slot, soon(store)) for _ in range(200)))
+    node = cluster.node("n1")
+    store, governor = node.transactions.get().store, node.core.governor
+    slot = Slot(await create(store, "tx.registers", True), b"k")
     rows, plain = await create(store, "tx-index.t", False), await create(store, "plain", False)
     other = cluster.node("n2").transactions.get().store
     await other.find_table("plain", refresh=True)
     await cluster.stop("n3")  # so n1 acknowledges every row
+    monkeypatch.setattr("dynamo.pacing.INTERVAL_MS", inf)
+    monkeypatch.setattr("dynamo.pacing.SAMPLE_MS", 0.0)
+    await asyncio.gather(*(store.read(slot, soon(store)) for _ in range(200)))
     for table, expected in ((rows, False), (plain, True)):
         await other.put_rows([(Slot(table, b"%d" % at), b"v") for at in range(200)], soon(other))
-        assert load.is_present() == expected
-    assert replicas.measure_share() is None
-    await db.tables()
-    await asyncio.gather(*(db.table("plain").put(f"k{number}", 1) for number in range(300)))
-    assert 0 < replicas.measure_share() <= 1
+        assert governor.has_clients == expected
 
 
 async def test_the_nodes_expire_items_without_any_maintainer(db):

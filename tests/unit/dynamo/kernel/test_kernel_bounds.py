@@ -36,7 +36,7 @@ from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Actor, ItemKey, NodeId, Stamp
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import Record, Value, operation_id
-from dynamo.repair.recovery.rebuild import RETRY_MS, SCANS_MAX
+from dynamo.repair.recovery.rebuild import IDLE_SCANS_MAX, RETRY_MS
 from dynamo.replica.replica import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
 
 CLIENT, OTHER = 7, 8
@@ -153,7 +153,7 @@ def test_running_repairs_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_scans_of_a_rebuild() -> None:
     world = SingleNode(rebuilding=True, memory_bytes_max=100_000)
     scans = [scan for peer in world.peers for scan in sent(world.link(peer), ReplicaScan)]
-    assert len(scans) == SCANS_MAX
+    assert len(scans) == IDLE_SCANS_MAX
     world.store.put(ItemKey(b"12345678"), bytes(100_000), None)
     page = ReplicaPage(REPLICA_PAGE, scans[0].id, (), True, True)
     assert not sent(world.feed_message(N2, page), ReplicaScan), "a full store copies nothing"

@@ -7,6 +7,7 @@ from dynamo.config import builtin
 from dynamo.kernel.scheduler import IDLE_POLL_INTERVAL_MS, POLL_INTERVAL_MS, Scheduler
 from dynamo.messages.gossip import PROBE, Probe
 from dynamo.messages.kv import GET, PUT, Get, Put, PutResponse
+from dynamo.pacing import Governor
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import CART, InMemoryCluster
 from dynamo.util.timers import Alarm
@@ -49,7 +50,7 @@ def run(scheduler, until_ms):
 
 
 def test_heartbeats_cause_only_the_idle_polls():
-    scheduler = Scheduler([Heartbeat(), job := Job()], Alarm())
+    scheduler = Scheduler([Heartbeat(), job := Job()], Alarm(), Governor())
     run(scheduler, 10 * IDLE_POLL_INTERVAL_MS)
     assert 10 <= job.polls <= 12
 
@@ -58,7 +59,7 @@ def test_heartbeats_cause_only_the_idle_polls():
     ("kinds", "delay_ms"), [([PROBE, PUT], POLL_INTERVAL_MS), ([PROBE], IDLE_POLL_INTERVAL_MS)]
 )
 def test_work_for_a_component_that_was_not_called_is_noticed(kinds, delay_ms):
-    scheduler = Scheduler([Heartbeat(), job := Job()], Alarm())
+    scheduler = Scheduler([Heartbeat(), job := Job()], Alarm(), Governor())
     run(scheduler, 1000)
     job.due_ms = 0.0
     scheduler.note_messages([(kind,) for kind in kinds])
@@ -96,11 +97,11 @@ def test_puts_between_two_polls_need_no_new_wakeup(cluster):
 
 def test_an_early_timer_outdates_the_wakeup(cluster):
     kernel = cluster.cores["n1"].kernel
+    cluster.ask("n1", put(cluster, b"first"))
     while kernel.deadline() < cluster.now_ms + 30:
         cluster.now_ms += 5
         cluster.fire_timers()
         cluster.settle()
-    cluster.ask("n1", put(cluster, b"first"))
     before_ms = kernel.deadline()
     cluster.feed_message("n1", Get(GET, cluster.next_id(), 0, 0, CART, b"first", b"", 0))
     assert kernel.state.alarm.is_outdated

@@ -29,7 +29,8 @@ from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.records.codec import decode_record
 from dynamo.repair.anti_entropy import older_releases
 from dynamo.repair.passes import responder
-from dynamo.repair.passes.local import RECORDS_AT_ONCE, LocalPuller
+from dynamo.repair.passes.local import LocalPuller
+from dynamo.repair.passes.puller import SLICE_ROWS
 from dynamo.repair.passes.service import FOLLOW_UP_MS, PAUSE_MS, RETRY_MS
 
 KEYS = [b"key-%d" % number for number in range(300)]
@@ -221,14 +222,14 @@ def test_persistent_differences_back_off() -> None:
 def test_passes_wait_for_built_trees() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
-    world["n2"].exchange.pace(PAUSE_MS / (4 * FOLLOW_UP_MS))
+    world["n2"].build_pause_ms = 4 * FOLLOW_UP_MS
     world.link()
     world.pass_ms(3 * FOLLOW_UP_MS)
     assert world["n1"].trees.unbuilt_count() == 0
     assert world["n2"].exchange.status(world.now_ms)["trees_growing"] > 0
     assert not world["n2"].metrics.exchanges
     assert not world.sent["PullItems"], "a tree that is not grown differs from none"
-    world["n2"].exchange.pace(1)
+    world["n2"].build_pause_ms = 0
     assert_converges(world)
 
 
@@ -337,24 +338,6 @@ def test_keys_outside_the_tree_are_ignored() -> None:
     assert world.held("n1") == {world.key(KEYS[0]): record(2)}
 
 
-@pytest.mark.compiled
-@pytest.mark.slow
-def test_throttling_slows_repair() -> None:
-    def took_ms(share: float) -> float:
-        world = AntiEntropyReplicas()
-        for key in KEYS:
-            world.put("n1", key)
-        for owner in world.owners.values():
-            owner.exchange.pace(share)
-        began = linked(world).now_ms
-        assert_converges(world)
-        return world.now_ms - began
-
-    assert took_ms(0.05) > took_ms(1.0) + 1000
-    with pytest.raises(AssertionError):
-        AntiEntropyReplicas()["n1"].exchange.pace(0)
-
-
 def test_repair_request_starts_passes_and_reports_progress() -> None:
     world = AntiEntropyReplicas(3)
     world.put_everywhere(KEYS)
@@ -440,10 +423,10 @@ def test_a_page_is_merged_in_small_steps() -> None:
     world = AntiEntropyReplicas(partitions=1)
     for key in KEYS:
         world.put("n1", key)
-    linked(world)
+    linked(world)["n2"].slices_per_tick = 1
     while not world.held("n2"):
         world.pass_ms(PAUSE_MS)
-    assert len(world.held("n2")) == RECORDS_AT_ONCE
+    assert len(world.held("n2")) == SLICE_ROWS
 
 
 def test_a_peer_that_only_lacks_items_does_not_count_as_equal() -> None:
@@ -492,7 +475,7 @@ def test_a_tree_that_the_peer_rebuilds_during_a_pass_is_not_confirmed(protocol: 
     world = AntiEntropyReplicas(partitions=1)
     world.put_everywhere(KEYS)
     world.put("n2", KEYS[0], 2)
-    world["n2"].exchange.pace(PAUSE_MS / FOLLOW_UP_MS)
+    world["n2"].build_pause_ms = FOLLOW_UP_MS
     linked(world, protocol).pass_ms(FOLLOW_UP_MS + 1.5 * TIMING.repair_delay_ms)
     tables = tuple(TableConfig(f"t{id}", TableId(id), 2, 1, 1) for id in (1, 2))
     for owner in world.owners.values():
@@ -518,9 +501,10 @@ def test_an_empty_tree_takes_nothing_from_a_rebuilding_peer(protocol: int) -> No
 
 def test_a_tree_that_is_paused_during_its_last_page_does_not_match() -> None:
     world = AntiEntropyReplicas(partitions=1)
-    for key in KEYS[: 2 * RECORDS_AT_ONCE]:
+    for key in KEYS[: 2 * SLICE_ROWS]:
         world.put("n2", key)
     owner = linked(world)["n1"]
+    owner.slices_per_tick = 1
     while not world.held("n1"):
         world.pass_ms(PAUSE_MS)
     owner.engine.refusal, owner.engine.has_repair_reserve = lambda: DISK_FULL, lambda: True
@@ -528,5 +512,5 @@ def test_a_tree_that_is_paused_during_its_last_page_does_not_match() -> None:
     owner.trees._gaining, owner.engine.copy_room_bytes = set(owner.trees.names()), lambda: 0
     owner.replica.is_paused = lambda key: True
     world.pass_ms(RETRY_MS)
-    assert len(world.held("n1")) == RECORDS_AT_ONCE
+    assert len(world.held("n1")) == SLICE_ROWS
     assert not world.in_sync("n1")

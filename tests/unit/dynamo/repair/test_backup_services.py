@@ -1,9 +1,11 @@
 """The node's side of snapshots and restores."""
 
 from collections.abc import Iterable
+from itertools import count
 from typing import Any
 
 import pytest
+from fixed_governor import FixedGovernor
 from records import item, record
 from single_node import SingleNode, sent
 
@@ -156,11 +158,13 @@ def test_fetch_tells_adjacent_keys_apart(world: SingleNode) -> None:
 
 def test_pages_are_throttled(world: SingleNode) -> None:
     world.feed_message(7, BEGIN)
-    snapshot_service(world).pace(0.5)
+    job = snapshot_service(world).job
+    job.governor = FixedGovernor(0.25)
+    job.governor.read_clock_ms = count(0.0, 1.5).__next__  # a page takes 3 ms
     assert len(sent(world.feed_message(7, READ), SnapshotPage)) == 1
     refused = [effect for _ in range(READS_MAX + 1) for effect in world.feed_message(7, READ)]
     assert refusal(refused) == Code.NOT_SERVING
-    assert len(sent(world.pass_ms(4), SnapshotPage)) == 1
+    assert len(sent(world.pass_ms(job.pace.pause_ms_max + 3), SnapshotPage)) > 0
     assert not world.pass_ms(3)
 
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from hint_holder import HintHolder
 
-from dynamo.limits import TICK_MS, NodeLimits
+from dynamo.limits import TICK_MS
 from dynamo.model.keys import item_key, register_key
 from dynamo.model.schema import NO_SCHEMA, Schema
 from dynamo.model.types import ItemKey, PartitionId, TableId
@@ -22,7 +22,7 @@ def test_throttled_cleanup_keeps_pace_with_20_000_writes_a_second(ticks_per_tabl
     holder, rng = HintHolder(), Random(1)
     store = holder.store
     cleanup = DroppedTableCleanup(store, holder.hints, NO_SCHEMA, PARTITIONS, lambda *_: None)
-    cleanup.pace(NodeLimits.background_share_min)
+    assert cleanup.pace.pause_ms_max <= TICK_MS, "at any share, it gets a step in each tick"
     for tick in range(1000):
         table, now_ms = TableId(2 + tick // ticks_per_table), tick * TICK_MS
         cleanup.follow(Schema(1, dropped=((1, table - 1),)))

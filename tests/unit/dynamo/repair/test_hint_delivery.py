@@ -5,6 +5,7 @@ from itertools import count
 from random import Random
 
 import pytest
+from fixed_governor import CountedJob
 from hint_holder import N1, N2, N3, N10, NOW, RING, HintHolder, key_of, record_of
 
 from dynamo.messages.events import Send
@@ -136,15 +137,13 @@ def test_throttle_scales_the_window() -> None:
         world.acknowledge(ms=0.1)
     wide = world.handoff.in_flight()
     assert wide > 8
-    world.handoff.pace(1 / 8)
+    world.handoff.job = CountedJob(1 / 8)
     while world.acknowledge(ms=0.1) == 0:
         pass
     assert world.handoff.in_flight() == wide // 8
-    world.handoff.pace(1 / 32)
-    while world.acknowledge(ms=0.1) == 0:
-        pass
-    assert world.handoff.in_flight() == 1, "it never stops"
-    world.handoff.pace(1.0)
+    world.handoff.job = CountedJob(1 / 32)
+    assert world.acknowledge(ms=0.1) >= 1, "it keeps its lowest share"
+    world.handoff.job = CountedJob(1.0)
     world.acknowledge(ms=0.1)
     assert world.handoff.in_flight() >= wide
 
@@ -347,7 +346,7 @@ def test_throttled_delivery_keeps_pace_with_a_steady_stream_of_hints() -> None:
     """5,000 hints a second arrive for an owner that acknowledges within a millisecond."""
     world, rng, record = DeliveryHarness(), Random(1), record_of("a1", 1)
     world.kept.validate = lambda: None  # type: ignore[method-assign]
-    world.handoff.pace(HintDelivery.share_min)
+    world.handoff.job = CountedJob(HintDelivery.pace.share_min)
     world.connect(N1)
     for _ in range(4000):
         for _ in range(5):

@@ -4,6 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from fixed_governor import CountedJob
 
 from dynamo.config import TableConfig
 from dynamo.messages.events import Send
@@ -13,7 +14,6 @@ from dynamo.repair.recovery.image_merge import IMAGE_RETRY_MS, ImageMerge
 from dynamo.repair.recovery.rebuild import (
     FULL_RETRY_MS,
     IDLE_SCANS_MAX,
-    PAUSE_MS,
     RETRY_MS,
     SCAN_TIMEOUT_MS,
     SCANS_MAX,
@@ -26,6 +26,7 @@ from dynamo.storage.memory.engine import MemoryEngine
 
 NAMES = tuple(NodeId(f"n{number}") for number in range(1, 6))
 ME = NAMES[0]
+PAUSE_MS = 5.0
 P0 = PartitionId(0)
 ONE = TableConfig("one", TableId(1), 3, 2, 2)
 
@@ -43,7 +44,7 @@ class World:
         missing = frozenset(PartitionId(number) for number in range(partitions))
         ids = count(4, 4)
         self.rebuild = kind(ME, ring, tables, missing, lambda: next(ids), lambda: self.has_room)
-        self.has_room = True
+        self.rebuild.job, self.has_room = CountedJob(), True
         self.up = set(names[1:])
         self.now_ms = 0.0
         self.requests: list[tuple[NodeId, ReplicaScan]] = []
@@ -115,15 +116,14 @@ def test_pages_follow_each_other_by_key() -> None:
     assert world.sources() == ["n2", "n2", "n2"]
 
 
-def test_throttle_lengthens_the_pause() -> None:
+def test_the_next_page_waits_for_the_next_step() -> None:
     world = World(3, 1, ONE)
-    world.rebuild.pace(0.25)
     world.advance()
+    world.rebuild.job = CountedJob(checks=0)
     world.page(NodeId("n2"), b"a", last=False)
-    world.advance(PAUSE_MS)
-    assert len(world.requests) == 1
-    assert world.rebuild.deadline() == 4 * PAUSE_MS
-    world.advance(3 * PAUSE_MS)
+    assert (len(world.requests), world.rebuild.deadline()) == (1, world.now_ms)
+    world.rebuild.job = CountedJob()
+    world.advance()
     assert [scan.after for _, scan in world.requests] == [b"", b"a"]
 
 
@@ -138,8 +138,10 @@ def test_paused_scan_counts_toward_the_limit() -> None:
 def test_source_lost_during_a_pause_is_replaced() -> None:
     world = World(3, 1, ONE)
     world.advance()
+    world.rebuild.job.checks = 0
     world.page(NodeId("n2"), b"a", last=False)
     world.up.remove(NodeId("n2"))
+    world.rebuild.job = CountedJob()
     world.advance(PAUSE_MS)
     assert [(node, scan.after) for node, scan in world.requests] == [("n2", b""), ("n3", b"")]
 
@@ -202,8 +204,11 @@ def test_no_scan_continues_on_a_source_that_may_have_another_disk(elapsed_ms: fl
     """The link is back before the rebuild's next step."""
     world = World(3, 1, ONE)
     world.advance()
+    world.rebuild.job.checks = 0
     world.page(NAMES[1], b"a", last=False)
-    world.advance(elapsed_ms)
+    world.rebuild.job = CountedJob()
+    if elapsed_ms:
+        world.advance(elapsed_ms)
     world.rebuild.lost(NAMES[1], "reset", world.now_ms)
     world.requests.clear()
     world.advance(SCAN_TIMEOUT_MS + 1)
@@ -263,17 +268,9 @@ def test_missing_partitions_are_listed() -> None:
 
 def test_an_idle_node_copies_more_partitions_at_once() -> None:
     world = World(3, 16, ONE)
-    world.rebuild.is_idle = lambda: True
+    world.rebuild.job.governor.has_clients = False
     world.advance()
     assert len(world.requests) == IDLE_SCANS_MAX
-
-
-def test_an_idle_node_requests_the_next_page_at_once() -> None:
-    world = World(3, 1, ONE)
-    world.rebuild.is_idle = lambda: True
-    world.advance()
-    world.page(NAMES[1], b"a", last=False)
-    assert [scan.after for _, scan in world.requests] == [b"", b"a"]
 
 
 def test_a_scan_keeps_its_place_while_the_store_is_full() -> None:
@@ -299,7 +296,7 @@ def test_a_source_that_takes_half_a_minute_per_page_is_read_once() -> None:
             world.advance(1000)
             waited_s = waited_s + 1 if len(world.requests) == sent else 0
         world.page(NAMES[1], b"%03d" % number, last=False)
-    assert [scan.after for _, scan in world.requests[4:]] == [b"%03d" % n for n in range(1, 249)]
+    assert [scan.after for _, scan in world.requests[4:]] == [b"%03d" % n for n in range(1, 250)]
 
 
 def test_a_late_page_is_requested_again_and_a_hung_source_is_passed_over() -> None:

@@ -4,6 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from fixed_governor import CountedJob
 
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig
@@ -185,6 +186,7 @@ def test_unchanged_owner_copies_nothing() -> None:
 
 def test_concurrent_scans_are_bounded() -> None:
     joiner = JoiningNode(partitions=4)
+    joiner.transfers.job = CountedJob()
     joiner.advance()
     assert len(joiner.requests) == SCANS_MAX
     reasons = list(joiner.transfers.lacking().values())

@@ -1,14 +1,16 @@
 """Owners get the strong writes that they missed, without any read."""
 
-from itertools import pairwise
+from itertools import count, pairwise
 
 import pytest
+from fixed_governor import FixedGovernor
 from membership_cluster import N1, N2, N3, MembershipCluster
 from strong_registers import KEYS, LEDGER, item
 
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST, AntiEntropyRequest
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, AcceptRequest, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key
+from dynamo.pacing import STEP_MS, Governor
 from dynamo.records.record import operation_id
 from dynamo.repair.passes.registers import SLICE_ROWS
 from dynamo.strong.acceptor import Acceptor
@@ -162,7 +164,9 @@ def test_a_busy_owner_copies_one_slice_per_pause(is_idle):
     write_all(cluster, b"new", keys)
     cluster.start(N3)
     cluster.settle()
-    cluster.cores[N3].kernel.components._register_passes.is_idle = lambda: is_idle
+    job = cluster.cores[N3].kernel.components._register_passes.job
+    job.governor = Governor() if is_idle else FixedGovernor()
+    job.governor.read_clock_ms = count(0.0, 0.75 * STEP_MS).__next__
     places = [register_key(item(cluster, key)) for key in keys]
     held = [0]
     while held[-1] < len(keys) and len(held) < 5000:

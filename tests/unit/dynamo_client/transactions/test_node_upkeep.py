@@ -97,7 +97,7 @@ async def test_a_jump_of_a_nodes_time_expires_nothing_early_or_late():
 async def test_expiry_keeps_up_with_500_writes_a_second_at_the_lowest_share():
     cluster, _, table = await create(expiry=UNTIL)
     async with run_nodes(cluster) as nodes:
-        nodes.share = 1 / 32
+        nodes.set_share(1 / 32)
         for node in nodes.all:
             node.store.stalls_s = lambda kind, table: 0.02
         for second in range(8):
@@ -291,7 +291,8 @@ async def test_the_items_of_a_writer_that_died_after_its_commit_expire_on_time()
 async def time_backfill(share):
     cluster, client, _ = await create(600)
     async with run_nodes(cluster, 1, partitions=3) as nodes:
-        nodes.share, store = share, nodes.all[0].store
+        nodes.set_share(share)
+        store = nodes.all[0].store
         store.stalls_s = lambda kind, id: 0.05 * (kind == "put_row")
         began_ms = store.now_ms()
         await add_index(client)
@@ -379,7 +380,8 @@ async def test_a_backfill_of_hours_resumes_within_a_partition_after_each_brief_o
     nodes = MemoryNodes(cluster, 5, 1)
     for node in nodes.all:
         await node.stop()
-    nodes.share, node = 1 / 32, nodes.all[0]
+    nodes.set_share(1 / 32)
+    node = nodes.all[0]
     store, items = node.store, cluster.ids["tx.t"]
     await add_index(client)
     backfill = SharedBackfill(Engine(store), node, TableRef("t"))

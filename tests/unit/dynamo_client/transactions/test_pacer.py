@@ -6,6 +6,7 @@ from statistics import quantiles
 from types import SimpleNamespace
 
 import pytest
+from fixed_governor import FixedGovernor
 from virtual_loop import passing, run_virtually
 
 from dynamo.operations.scheduler import ASYNCIO
@@ -42,7 +43,7 @@ class Model:
 
 
 def create_pacers(share, pace=BACKFILL):
-    return [Pacer(CLOCK, pace, lambda: share) for _ in range(NODES)]
+    return [Pacer(CLOCK, pace, share and FixedGovernor(share)) for _ in range(NODES)]
 
 
 @pytest.mark.slow
@@ -70,7 +71,7 @@ def test_batches_shrink_after_a_slow_period():
 @pytest.mark.parametrize("pace", [BACKFILL, LOCAL_SCAN, GARBAGE])
 def test_only_the_throttle_lengthens_pauses(pace):
     async def measure_pause_ms(share):
-        await Pacer(CLOCK, pace, lambda: share).rest(started_ms=-1.0)
+        await Pacer(CLOCK, pace, share and FixedGovernor(share)).rest(started_ms=-1.0)
         return ASYNCIO.now_ms()
 
     idle, unharmed, harmed = [run_virtually(measure_pause_ms(each)) for each in (None, 1, 1 / 32)]

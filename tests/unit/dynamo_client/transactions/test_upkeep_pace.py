@@ -280,7 +280,8 @@ async def test_a_sweep_that_finds_much_garbage_speeds_up_and_reports_it(monkeypa
     await table.batch_put([(f"k{number}", {"kind": "a"}) for number in range(1000)])
     await client.drop_index("t", "by-kind")
     async with run_nodes(cluster, 1) as nodes:
-        nodes.share, (node,) = 1.0, nodes.all
+        nodes.set_share(1.0)
+        (node,) = nodes.all
         node.store.stalls_s = lambda kind, id: 0.2 * (kind == "delete_row")
         _, lags = await run_writers(None, 0, 45, node.upkeep.measure_lag)
     assert not cluster.list_live("tx-index.t")
