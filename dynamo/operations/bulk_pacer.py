@@ -66,8 +66,9 @@ def _weigh_first(page: QueryResponse) -> int:
 class SliceSize:
     """The number of items that one kind of bulk work may have in flight."""
 
-    def __init__(self, minimum: int) -> None:
-        self.minimum, self._items = minimum, float(minimum)
+    def __init__(self, minimum: int, maximum: int = SLOTS, factor: float = LATENCY_FACTOR) -> None:
+        self.minimum, self.items = minimum, float(minimum)
+        self._maximum, self._factor = maximum, factor
         self._probes_ms: deque[float] = deque(maxlen=PROBES_KEPT)
         self._until_probe = 0.0
 
@@ -80,7 +81,7 @@ class SliceSize:
     def choose(self) -> int:
         """Return the size of the next slice, which is 1 for a probe."""
         if self._until_probe > 0:
-            return int(self._items)
+            return int(self.items)
         self._until_probe = PROBE_INTERVAL if len(self._probes_ms) > 1 else 1
         return 1
 
@@ -90,9 +91,9 @@ class SliceSize:
             self._probes_ms.append(took_ms)
             return
         self._until_probe -= share
-        ratio = LATENCY_FACTOR * self.fixed_ms / took_ms if took_ms else 1.0
-        items = self._items * min(max(ratio, 0.5), LATENCY_FACTOR) ** (share / 2)
-        self._items = min(max(items, self.minimum), SLOTS)
+        ratio = self._factor * self.fixed_ms / took_ms if took_ms else 1.0
+        items = self.items * min(max(ratio, 0.5), self._factor) ** (share / 2)
+        self.items = min(max(items, self.minimum), self._maximum)
 
 
 class BulkPacer:

@@ -10,12 +10,12 @@ Invariant: at the full share, a job pauses no more than on an idle node.
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from math import ceil
 from typing import NamedTuple
 
+from dynamo.operations.bulk_pacer import SliceSize
 from dynamo.pacing import Governor, Pace
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.storage.port import Store
@@ -29,10 +29,6 @@ TURN_ITEMS = 16
 DOUBLING_MS, DOUBLINGS = 500.0, 6
 LATENCY_FACTOR = 2.4
 """Raising it builds an index sooner beside clients, and raises their p99."""
-GROWTH = 1.2
-"""The factor by which one batch is larger or smaller than the previous one."""
-TIMES_KEPT = 16
-"""The samples from which the time of a single step is estimated."""
 PROBE_INTERVAL_MS, PROBE_MS = 2000, 150
 """How often and for how long steps run singly. All nodes do so at the same cluster time, or each
 would take the delay from the others' batches for normal."""
@@ -85,31 +81,11 @@ class TurnLimit:
         await asyncio.sleep(pause_s)
 
 
-class _BatchSize:
-    """Finds how many steps at once take LATENCY_FACTOR times as long as one step."""
-
-    def __init__(self) -> None:
-        self.steps = 1.0
-        self._single_ms: deque[float] = deque(maxlen=TIMES_KEPT)
-
-    def needs_probe(self, wall_ms: int) -> bool:
-        return len(self._single_ms) < TIMES_KEPT // 2 or wall_ms % PROBE_INTERVAL_MS < PROBE_MS
-
-    def record_probe(self, took_ms: float) -> None:
-        self._single_ms.append(max(took_ms, CLOCK_RESOLUTION_MS))
-
-    def record_batch(self, steps: int, took_ms: float) -> None:
-        median_ms = sorted(self._single_ms)[len(self._single_ms) // 2]
-        if took_ms > LATENCY_FACTOR * median_ms:
-            self.steps = max(self.steps / GROWTH, 1.0)
-        elif steps >= int(self.steps):
-            self.steps *= GROWTH
-
-
 class Pacer:
     def __init__(self, store: Store, batches: Batches, governor: Governor | None = None) -> None:
         self._store, self._batches, self._governor = store, batches, governor or Governor()
-        self._size, self._slots = _BatchSize(), asyncio.Semaphore(STEPS_MAX)
+        self._size = SliceSize(2, batches.width, LATENCY_FACTOR)
+        self._slots = asyncio.Semaphore(STEPS_MAX)
 
     @property
     def width(self) -> int:
@@ -117,7 +93,7 @@ class Pacer:
         _, width, width_min = self._batches
         if not self._governor.has_clients:
             return width
-        return max(min(int(self._size.steps), ceil(width * self._governor.share)), width_min)
+        return max(min(int(self._size.items), ceil(width * self._governor.share)), width_min)
 
     def record_garbage(self, found: int, examined: int) -> None:
         """Report the result of a sweep's last page."""
@@ -127,15 +103,16 @@ class Pacer:
         steps, store, size = iter(steps), self._store, self._size
         while True:
             adapts = self._batches.width_min == 1 and self._governor.has_clients
-            is_probe = adapts and size.needs_probe(store.wall_ms())
+            is_probe = adapts and (
+                not size.fixed_ms or store.wall_ms() % PROBE_INTERVAL_MS < PROBE_MS
+            )
             if not (batch := [*islice(steps, 1 if is_probe else self.width)]):
                 return
             started_ms = store.now_ms()
             await run_all(self._run_step(step) for step in batch)
-            if is_probe:
-                size.record_probe(store.now_ms() - started_ms)
-            elif adapts:
-                size.record_batch(len(batch), store.now_ms() - started_ms)
+            if adapts:
+                took_ms = max(store.now_ms() - started_ms, CLOCK_RESOLUTION_MS)
+                size.record(1 if is_probe else int(size.items), len(batch) / size.items, took_ms)
             await self.rest(started_ms)
 
     async def _run_step(self, step: Callable[[], Awaitable[None]]) -> None:
