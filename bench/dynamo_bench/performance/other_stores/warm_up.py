@@ -13,7 +13,8 @@ from dynamo_bench.harness.measure import LatencyStats
 
 LOAD_S = 2.0
 """The length of each load in a pass."""
-PASSES_COMPARED = 2
+PASSES_COMPARED = 3
+"""A JVM's rate can stall for several passes while its compiler is still busy."""
 TOLERANCE = 0.05
 """The rate is steady if the last passes differ this little from as many passes before them."""
 

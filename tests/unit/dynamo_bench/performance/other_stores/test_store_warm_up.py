@@ -20,10 +20,10 @@ def make_load(rates):
 
 
 async def test_the_warm_up_ends_once_the_rate_stops_rising():
-    rates = [100, 400, 400, 800, 1000, 1020, 990, 1010]
+    rates = [100, 400, 410, 400, 410, 800, 1000, 1020, 990, 1010, 1000, 1010]
     done = await warm_up([make_load([*rates, 5])], 600, print)
     assert done.is_steady
-    assert done.as_json() == {"steady": True, "seconds": 16, "ops_per_s": rates}
+    assert done.as_json() == {"steady": True, "seconds": 24, "ops_per_s": rates}
     assert "was steady" in done.describe("Cassandra")
 
 
