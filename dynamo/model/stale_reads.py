@@ -20,6 +20,9 @@ OWN_WRITES_WARNING: Final = (
     "R + W <= N, so a client may no longer read its own writes; where it must, use session "
     "guarantees (`db.session()`, or a session token over gRPC)"
 )
+SAMPLES_MIN: Final = 30
+"""No percentage is shown for fewer samples."""
+TOO_FEW_SAMPLES: Final = "too few samples"
 _Z: Final = 1.96
 _MODEL_NOISE: Final = 1.25
 """Modelled shares within this factor count as equal."""
@@ -35,7 +38,10 @@ class StaleShare(Struct, frozen=True):
     low: float
     high: float
 
-    def describe(self) -> str:
+    def describe(self, samples: int = SAMPLES_MIN) -> str:
+        """Return the percentage and its interval, if it rests on enough `samples`."""
+        if samples < SAMPLES_MIN:
+            return f"some ({TOO_FEW_SAMPLES})" if self.share else TOO_FEW_SAMPLES
         share, low, high = map(format_share, (self.share, self.low, self.high))
         return f"{share} ({low[:-1]}–{high})"
 

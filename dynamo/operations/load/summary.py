@@ -22,7 +22,7 @@ from dynamo.model.load import (
     compute_midpoint,
     sum_traffic,
 )
-from dynamo.model.stale_reads import StaleCounts, StaleShare
+from dynamo.model.stale_reads import SAMPLES_MIN, StaleCounts, StaleShare, format_share
 from dynamo.model.system_tables import map_visible_names
 
 T = TypeVar("T")
@@ -88,6 +88,10 @@ class Staleness(Struct, frozen=True):
     """Of the reads that start so long after a write's acknowledgement, those that can miss it.
     This is an upper bound, for a reader that asks the slowest owners."""
     after_write_at_r1: tuple[StaleShare, ...] = ()
+
+    def describe_unverified(self) -> str:
+        """Return `unverified_share` as a percentage, or `some` if the samples are too few."""
+        return format_share(self.unverified_share) if self.samples >= SAMPLES_MIN else "some"
 
 
 class TableLoad(Struct, frozen=True):

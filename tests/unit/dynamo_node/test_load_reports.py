@@ -246,6 +246,7 @@ async def test_staleness_is_shown_by_the_cli_and_the_console(
     assert (found.write_samples, found.after_write_at_r1[0].share) == (1, 0)
     text = (await run_cli(cluster, "load", "prices", "--seconds", "60")).stdout
     assert text.index("after a write") < text.index("if R=1") < text.index("of all gets")
+    assert "too few samples" in text[text.index("after a write") : text.index("of all gets")]
     path, is_listed = "/console/quorums", lambda page: "prices" in page.text("staleness")
     page = await console.get(path, is_listed, ssl=login(cluster, "root"))
     assert "if R=1" in page.text("staleness")

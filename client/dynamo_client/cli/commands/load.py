@@ -10,7 +10,7 @@ import typer
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.load import WINDOW_S_MAX, WINDOW_S_MIN, SlowRequest
-from dynamo.model.stale_reads import AGES_MS, StaleShare, format_age, format_share
+from dynamo.model.stale_reads import AGES_MS, StaleShare, format_age
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import LoadReport, TableLoad, rank_items
 from dynamo.util.quantities import format_bytes, format_decimal, format_elapsed, format_percentage
@@ -174,7 +174,7 @@ def _describe_table(name: str, table: TableLoad) -> Row:
 def _format_staleness(tables: dict[str, TableLoad], db: Database) -> list[str]:
     def build_rows(name: str, r: int, samples: int, *lists: tuple[StaleShare, ...]) -> list[Row]:
         return [
-            (name, label, f"{samples:,}", *(each.describe() for each in shares))
+            (name, label, f"{samples:,}", *(each.describe(samples) for each in shares))
             for label, shares in zip((f"R={r}", "if R=1"), lists[:r], strict=False)
             if samples
         ]
@@ -198,9 +198,10 @@ def _qualify_staleness(tables: dict[str, TableLoad]) -> list[str]:
     behind = sorted({member for table in tables.values() for member in table.catching_up})
     notes = [f"catching up, so reads ask them last: {', '.join(behind)}"] if behind else []
     return notes + [
-        f"{name}: too few owners answered to check {format_share(share)} of the sampled reads"
+        f"{name}: too few owners answered to check {found.describe_unverified()} of the sampled "
+        "reads"
         for name, table in tables.items()
-        if table.staleness and (share := table.staleness.unverified_share)
+        if (found := table.staleness) and found.unverified_share
     ]
 
 

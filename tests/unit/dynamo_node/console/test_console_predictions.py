@@ -61,7 +61,7 @@ async def test_predictions_follow_the_measured_delays() -> None:
     measured = summarize_staleness(StaleCounts(1, 1, 1), None)
     assert measured
     table = TableConfig("cart", TableId(1), 3, 1, 1)
-    shares = [each.share for each in estimate_staleness(table, measured, forecast)]
+    shares = [each.modelled for each in estimate_staleness(table, measured, forecast)]
     assert shares == [pytest.approx(2 / 3, abs=0.01), 0, 0, 0]
 
 

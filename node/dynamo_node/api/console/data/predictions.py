@@ -15,7 +15,14 @@ import msgspec
 from msgspec import Struct
 
 from dynamo.config import TableConfig
-from dynamo.model.stale_reads import AGES_MS, StaleEstimate, is_never_stale, weigh_evidence
+from dynamo.model.stale_reads import (
+    AGES_MS,
+    SAMPLES_MIN,
+    TOO_FEW_SAMPLES,
+    StaleShare,
+    is_never_stale,
+    weigh_evidence,
+)
 from dynamo.model.types import PartitionId
 from dynamo.operations.load.summary import Staleness
 from dynamo.ring.joint import Rings
@@ -56,24 +63,41 @@ class Forecast(Struct, frozen=True):
     quorums: tuple[QuorumPrediction, ...] = ()
 
 
+class StalenessSummary(Struct, frozen=True):
+    """A table's staleness at one age. The model knows of no faults, so it comes second."""
+
+    figure: str
+    """What the quorums guarantee or the nodes measured."""
+    source: str = ""
+    modelled: float | None = None
+
+
 def estimate_staleness(
     table: TableConfig, measured: Staleness, forecast: Forecast | None
-) -> list[StaleEstimate]:
-    """Weigh the evidence as `tune` does, for each age. `forecast` is for the table's N."""
-    quorums = forecast.quorums if forecast else ()
+) -> list[StalenessSummary]:
+    """Return the summary for each age. `forecast` is for the table's N."""
+    quorums = forecast.quorums if forecast and not is_never_stale(table) else ()
     shares = next((at.stale_by_age for at in quorums if (at.r, at.w) == (table.r, table.w)), ())
     modelled = dict(zip(AGES_MS, shares, strict=False))
-    bounds = {each.age_ms: each.high for each in measured.after_write if measured.write_samples}
-    return [
-        weigh_evidence(
-            modelled.get(gets.age_ms, inf),
+    writes = {each.age_ms: each for each in measured.after_write}
+
+    def summarize(gets: StaleShare) -> StalenessSummary:
+        write, share = writes.get(gets.age_ms), modelled.get(gets.age_ms)
+        bound = write.high if write and measured.write_samples >= SAMPLES_MIN else None
+        estimate = weigh_evidence(
+            0.0 if bound is None else inf,  # either loses to any measurement
             is_guaranteed=is_never_stale(table),
             is_present=True,
-            gets=gets,
-            bound=bounds.get(gets.age_ms, 1.0),
+            gets=gets if measured.samples >= SAMPLES_MIN else None,
+            bound=bound,
         )
-        for gets in measured.by_age
-    ]
+        if estimate.source != "model":
+            return StalenessSummary(estimate.describe_share(), estimate.source, share)
+        if gets.share or (write and write.share):
+            return StalenessSummary("some", TOO_FEW_SAMPLES, share)
+        return StalenessSummary(TOO_FEW_SAMPLES, "", share)
+
+    return [*map(summarize, measured.by_age)]
 
 
 def select_region(cluster: ClusterReport, region: str) -> ClusterReport:
