@@ -40,6 +40,8 @@ class Advice(NamedTuple):
             "sloppy": not choice.is_strict,
             "read_p99_ms": round_figure(round(choice.read_p99_ms, 3)),
             "write_p99_ms": round_figure(round(choice.write_p99_ms, 3)),
+            "read_p999_ms": round_figure(round(choice.read_p999_ms, 3)),
+            "write_p999_ms": round_figure(round(choice.write_p999_ms, 3)),
             "measured": choice.source != "model",
             "source": choice.describe_source(),
             "lacks": self.lacks,
@@ -89,8 +91,10 @@ def is_too_close(one: QuorumChoice, other: QuorumChoice, read_share: float) -> b
     return abs(one.weigh_p99_ms(read_share) - other.weigh_p99_ms(read_share)) < hypot(*errors)
 
 
-def build_ranking_table(ranking: Sequence[Advice]) -> Table:
+def build_ranking_table(ranking: Sequence[Advice], tails: Sequence[str] = ()) -> Table:
+    """`tails` has the operations whose p99.9 is shown too."""
     figures = numeric_columns("", "N", "R", "W", "sloppy", "read\np99 ms", "write\np99 ms")
+    figures += numeric_columns(*(f"{name}\np99.9 ms" for name in tails))
     table = Table(*figures, "from", "trade-offs", caption=RANKING_ORDER)
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
         table.add_row(
@@ -99,6 +103,7 @@ def build_ranking_table(ranking: Sequence[Advice]) -> Table:
             "false" if choice.is_strict else "true",
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
+            *(format_figure(choice.get_p999_ms(name), ",.2f") for name in tails),
             choice.describe_source(),
             Text(f"no: {'; '.join(lacks)}", "red") if lacks else "; ".join(gives_up),
         )

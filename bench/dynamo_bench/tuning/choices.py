@@ -10,7 +10,15 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dynamo.model.stale_reads import weigh_evidence
-from dynamo.toolkit.staleness.wars import P99, Array, Trials, estimate_error_ms, find_quantile
+from dynamo.toolkit.staleness.regions import RegionOutlook
+from dynamo.toolkit.staleness.wars import (
+    P99,
+    TAIL_QUANTILE,
+    Array,
+    Trials,
+    estimate_error_ms,
+    find_quantile,
+)
 from dynamo_bench.harness.histogram import LatencyHistogram
 from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.result import READING, WRITING, BenchResult
@@ -46,6 +54,11 @@ class QuorumChoice(NamedTuple):
     """Where the latencies come from: `model`, `sweep` or `trial`."""
     unmeasured: Sequence[str] = ()
     """After a trial: the operations that it had none of, whose latencies remain modelled."""
+    read_p999_ms: float = nan
+    write_p999_ms: float = nan
+    read_samples: int | None = None
+    """The measurements that the read latencies rest on; None for published delays."""
+    write_samples: int | None = None
 
     def describe_source(self) -> str:
         return ", ".join([self.source, *(f"{name}s modelled" for name in self.unmeasured)])
@@ -54,6 +67,13 @@ class QuorumChoice(NamedTuple):
     def is_strict(self) -> bool:
         """Whether the table must be strict: fallback nodes break the overlap of R + W > N."""
         return self.r + self.w > self.n if self.sloppy is None else not self.sloppy
+
+    @property
+    def is_never_stale(self) -> bool:
+        return self.is_strict and self.r + self.w > self.n
+
+    def get_p999_ms(self, operation: str) -> float:
+        return self.read_p999_ms if operation == "read" else self.write_p999_ms
 
     def weigh_p99_ms(self, read_share: float) -> float:
         """Return the mean of the read and the write p99; infinite if no request succeeds."""
@@ -88,6 +108,10 @@ def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
             _estimate_result_error_ms(result, READING),
             _estimate_result_error_ms(result, WRITING),
             source="sweep",
+            read_p999_ms=result.reading.p999_ms,
+            write_p999_ms=result.writing.p999_ms,
+            read_samples=result.reading.operations,
+            write_samples=result.writing.operations,
         )
         for result in results
         if result.setup.fault == "none"
@@ -97,14 +121,34 @@ def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
 def choices_from_model(trials: Trials) -> list[QuorumChoice]:
     n = len(trials.committed)
     reads, writes = (
-        [find_quantile(row, P99) for row in times] for times in (trials.answered, trials.committed)
+        [(find_quantile(row, P99), find_quantile(row, TAIL_QUANTILE)) for row in times]
+        for times in (trials.answered, trials.committed)
     )
     choices = []
     for r, w in product(range(1, n + 1), repeat=2):
         shares = trials.stale_shares(r, w, np.array(AGES_MS)).tolist()
         stale = list(zip(AGES_MS, shares, strict=True))
-        choices.append(QuorumChoice(n, r, w, reads[r - 1], writes[w - 1], stale, {}))
+        (read_p99_ms, read_p999_ms), (write_p99_ms, write_p999_ms) = reads[r - 1], writes[w - 1]
+        choice = QuorumChoice(n, r, w, read_p99_ms, write_p99_ms, stale, {})
+        choices.append(choice._replace(read_p999_ms=read_p999_ms, write_p999_ms=write_p999_ms))
     return choices
+
+
+def choice_from_outlook(n: int, r: int, w: int, outlook: RegionOutlook) -> QuorumChoice:
+    """Return the quorums as the users of one region see them."""
+    return QuorumChoice(
+        n,
+        r,
+        w,
+        outlook.read_p99_ms,
+        outlook.write_p99_ms,
+        list(zip(AGES_MS, outlook.stale.tolist(), strict=True)),
+        {},
+        read_p50_ms=outlook.read_p50_ms,
+        write_p50_ms=outlook.write_p50_ms,
+        read_p999_ms=outlook.read_p999_ms,
+        write_p999_ms=outlook.write_p999_ms,
+    )
 
 
 def with_latencies(
@@ -113,9 +157,11 @@ def with_latencies(
     """Replace the latencies. Each pair is samples in ms, and the measurements that they rest on."""
     figures: dict[str, Any] = {}
     for name, (samples, count) in (("read", reads), ("write", writes)):
+        figures[f"{name}_samples"] = count
         if len(samples):
             quantile = partial(find_quantile, samples)
             figures |= {f"{name}_p50_ms": quantile(0.5), f"{name}_p99_ms": quantile(P99)}
+            figures[f"{name}_p999_ms"] = quantile(TAIL_QUANTILE)
             figures[f"{name}_error_ms"] = estimate_error_ms(quantile, count)
     return choice._replace(**figures)
 

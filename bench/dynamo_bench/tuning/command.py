@@ -36,12 +36,14 @@ Sweep = Annotated[
     typer.Argument(exists=True, file_okay=False, help="Output directory of `sweep`."),
 ]
 Time = Annotated[str | None, typer.Option(metavar="10ms", help="Maximum p99 latency.")]
+TailTime = Annotated[str | None, typer.Option(metavar="300ms", help="Maximum p99.9 latency.")]
 Stale = Annotated[
     str | None,
     typer.Option(
         metavar="0.1%@100ms",
         help="Of the reads that start this long after a write, the maximum share that may miss it. "
-        "Without @, the reads have the timing of --trace.",
+        "Without @, the reads have the "
+        "timing of --trace. 0% needs neither, and selects strict quorums.",
     ),
 ]
 Survive = Annotated[
@@ -68,6 +70,8 @@ def tune(
     seeds: Seeds = None,
     read_p99: Time = None,
     write_p99: Time = None,
+    read_p999: TailTime = None,
+    write_p999: TailTime = None,
     stale: Stale = None,
     survive: Survive = None,
     trace: Trace = None,
@@ -104,7 +108,8 @@ def tune(
     seconds: Annotated[
         float,
         typer.Option(
-            min=1, help="Length of the trial. The default grows to 120 if --stale needs it."
+            min=1,
+            help="Length of the trial. The default grows to 120 if --stale or a p99.9 needs it.",
         ),
     ] = 60,
     report: Annotated[
@@ -136,6 +141,7 @@ def tune(
         parse_staleness,
         parse_tolerance,
     )
+    from dynamo_bench.tuning.tails import count_scarce, explain_scarce
 
     if (sweep or fit or rtt) and not is_given(context, "seeds"):
         seeds = None  # the command line overrides the environment
@@ -159,6 +165,8 @@ def tune(
         _parse_option(stale, parse_staleness, "--stale"),
         _parse_option(survive, parse_tolerance, "--survive"),
         _parse_option(rpo, parse_duration_ms, "--rpo"),
+        _parse_option(read_p999, parse_duration_ms, "--read-p999"),
+        _parse_option(write_p999, parse_duration_ms, "--write-p999"),
     )
     if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
@@ -202,15 +210,23 @@ def tune(
     rivals = [each for each in others if is_too_close(first, each, traffic.read_share)]
     if best and first.r + first.w <= first.n:
         typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
+    tails = [*requirements.tail_limits_ms]
+    if scarce := count_scarce(choices, tails):
+        typer.echo(
+            explain_scarce(scarce, "sweep", "sweep with more --seconds or a higher --rate"),
+            err=True,
+        )
     if as_json:
         close = [dict(zip("nrw", each, strict=False)) for each in rivals]
         rows = [each.as_json() for each in ranking]
-        output.print_json({"choices": rows, "cluster_yml": best, "too_close": close})
+        output.print_json(
+            {"choices": rows, "cluster_yml": best, "too_close": close, "too_few_samples": scarce}
+        )
     else:
         out = output.create_console()
         verdict = f"Recommendation: use n={first.n} r={first.r} w={first.w}"
         out.print(verdict if best else NOTHING_QUALIFIES, style="bold", highlight=False)
-        out.print(build_ranking_table(ranking))
+        out.print(build_ranking_table(ranking, tails))
         if not sweep:
             out.print("The latencies and the staleness are modelled.")
         if rivals:

@@ -1,6 +1,6 @@
 """Parses and checks the requirements given to `tune`.
 
---read-p99 10ms   --write-p99 20ms   --stale 0.1%@100ms   --survive 1-node
+--read-p99 10ms   --write-p999 300ms   --stale 0.1%@100ms   --survive 1-node
 """
 
 import re
@@ -20,6 +20,7 @@ FAILED_MAX = 0.001
 """A configuration tolerates a fault if at most this fraction of operations fails."""
 UNBOUNDED = "no bound on staleness after the loss"
 """What settings lack if they can be stale, and the model does not cover a loss to survive."""
+CAN_BE_STALE = "only strict quorums with R + W > N are never stale"
 
 
 class BadRequirement(ValueError):
@@ -39,6 +40,10 @@ class StalenessLimit(NamedTuple):
 
     def describe_age(self) -> str:
         return "" if self.after_ms is None else f"after {format_decimal(self.after_ms, 6)} ms"
+
+
+NEVER_STALE = StalenessLimit(0.0, 0.0)
+"""No measurement or model can confirm this limit; only strict quorums meet it."""
 
 
 class FaultTolerance(NamedTuple):
@@ -63,6 +68,14 @@ class Requirements(NamedTuple):
     tolerance: FaultTolerance | None = None
     rpo_ms: float | None = None
     """The most recent writes that the loss of a region may take."""
+    read_p999_ms: float | None = None
+    write_p999_ms: float | None = None
+
+    @property
+    def tail_limits_ms(self) -> dict[str, float]:
+        """The limits on the p99.9, for those of `read` and `write` that have one."""
+        limits = {"read": self.read_p999_ms, "write": self.write_p999_ms}
+        return {name: ms for name, ms in limits.items() if ms is not None}
 
     @property
     def limits_staleness_in_loss(self) -> bool:
@@ -73,13 +86,21 @@ class Requirements(NamedTuple):
         return self._replace(stale=self.stale and self.stale._replace(share=inf))
 
     def describe(self) -> list[str]:
-        limits = {"read p99": self.read_p99_ms, "write p99": self.write_p99_ms, "RPO": self.rpo_ms}
+        limits = {
+            "read p99": self.read_p99_ms,
+            "read p99.9": self.read_p999_ms,
+            "write p99": self.write_p99_ms,
+            "write p99.9": self.write_p999_ms,
+            "RPO": self.rpo_ms,
+        }
         parts = [
             f"{name} at most {format_decimal(ms, 6)} ms"
             for name, ms in limits.items()
             if ms is not None
         ]
-        if self.stale:
+        if self.stale == NEVER_STALE:
+            parts.append("no stale reads")
+        elif self.stale:
             share, after_ms = self.stale
             when = "" if after_ms is None else f" {format_decimal(after_ms, 6)} ms after a write"
             parts.append(f"at most {format_decimal(100 * share, 6)}% of reads stale{when}")
@@ -100,11 +121,14 @@ def parse_duration_ms(text: str) -> float:
 
 
 def parse_staleness(text: str) -> StalenessLimit:
-    """Parse `0.1%@100ms` or `0.1%`."""
+    """Parse `0.1%@100ms` or `0.1%`. `0%` applies from the moment of the write."""
     share, at, after = text.partition("@")
     try:
         if share.endswith("%") and 0 <= float(share[:-1]) <= 100:
-            return StalenessLimit(float(share[:-1]) / 100, parse_duration_ms(after) if at else None)
+            limit = StalenessLimit(
+                float(share[:-1]) / 100, parse_duration_ms(after) if at else None
+            )
+            return limit if at or limit.share else NEVER_STALE
     except ValueError:
         pass
     raise BadRequirement(f"{text!r} is not a staleness limit such as 0.1%@100ms")
@@ -139,12 +163,22 @@ def find_unmet(
             yield f"no {what} succeeds"
         elif limit_ms is not None and actual_ms > limit_ms:
             yield f"{what} p99 {format_decimal(actual_ms)} ms"
+    yield from find_slow_tails(choice, requirements)
     if requirements.stale:
         share = requirements.stale.find_share(choice, traffic)
         if share > requirements.stale.share:
             yield f"{format_percentage(share, 2)} stale {requirements.stale.describe_age()}".strip()
+        elif requirements.stale == NEVER_STALE and not choice.is_never_stale:
+            yield CAN_BE_STALE
     if requirements.tolerance:
         yield from (check or check_assumed_zones)(choice, requirements.tolerance)
+
+
+def find_slow_tails(choice: QuorumChoice, requirements: Requirements) -> Iterator[str]:
+    """Yield the unmet limits on the p99.9."""
+    for name, limit_ms in requirements.tail_limits_ms.items():
+        if (actual_ms := choice.get_p999_ms(name)) > limit_ms:
+            yield f"{name} p99.9 {format_decimal(actual_ms)} ms"
 
 
 def check_assumed_zones(choice: QuorumChoice, tolerance: FaultTolerance) -> Iterator[str]:

@@ -13,7 +13,7 @@ delay.
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import product
-from math import inf
+from math import inf, nan
 from typing import Literal, NamedTuple
 
 import numpy as np
@@ -97,6 +97,8 @@ class RegionOutlook(NamedTuple):
     """The age beyond which 99.9 % of writes survive this region's loss; infinite if none does."""
     errors_ms: tuple[float, float] = (0.0, 0.0)
     """The sampling errors of the read and the write p99."""
+    read_p999_ms: float = nan
+    write_p999_ms: float = nan
 
 
 def build_majority_design(kind: Kind, regions: Regions) -> TableDesign:
@@ -207,6 +209,8 @@ class RegionalSimulator:
                 estimate_error_ms(partial(find_quantile, reads), self._model.samples[0]),
                 estimate_error_ms(partial(find_quantile, writes), self._model.samples[1]),
             ),
+            find_quantile(reads, TAIL_QUANTILE),
+            find_quantile(writes, TAIL_QUANTILE),
         )
 
     def _find_stale_shares(

@@ -15,11 +15,11 @@ from dynamo.model.stale_reads import (
     is_never_stale,
     weigh_evidence,
 )
-from dynamo.toolkit.staleness.regions import Kind, RegionalModel, RegionOutlook, TableDesign
+from dynamo.toolkit.staleness.regions import Kind, RegionalModel, TableDesign
 from dynamo.toolkit.staleness.store import ClusterModel, Sampler, sample_indexed
 from dynamo.toolkit.staleness.wars import Array, find_quantile
 from dynamo_bench.tuning.advice import Advice, describe_tradeoffs, rank_choices
-from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice, with_latencies
+from dynamo_bench.tuning.choices import QuorumChoice, choice_from_outlook, with_latencies
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.staleness import (
     Scenarios,
@@ -30,8 +30,10 @@ from dynamo_bench.tuning.live.staleness import (
 )
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.pbs.measured import build_model
-from dynamo_bench.tuning.regions.advice import RegionalAdvice, rank_designs
+from dynamo_bench.tuning.regions.advice import RegionalAdvice, list_losses, rank_designs
 from dynamo_bench.tuning.requirements import (
+    CAN_BE_STALE,
+    NEVER_STALE,
     UNBOUNDED,
     FaultTolerance,
     Requirements,
@@ -46,7 +48,6 @@ FAULT_TRIALS_DIVISOR = 4
 USUAL_N, LARGE_N = 3, 5
 HEDGE_QUANTILE, HEDGE_MS_MIN = 0.95, 2.0
 """When the client hedges a read."""
-CAN_BE_STALE = "only strict quorums with R + W > N are never stale"
 
 
 class Candidate(NamedTuple):
@@ -97,7 +98,7 @@ class Candidate(NamedTuple):
         judged = self._replace(staleness=estimate, age=asked.describe_age())
         if estimate.is_exceeded:
             lacks.append(judged.describe_staleness())
-        elif limit == (0, 0) and not is_never_stale(config):
+        elif limit == NEVER_STALE and not is_never_stale(config):
             lacks.append(CAN_BE_STALE)
         return judged._replace(lacks=tuple(lacks))
 
@@ -132,16 +133,29 @@ class Ranking(NamedTuple):
         return Ranking(rows, candidates, judge(self.present))
 
     def include_present(self) -> "Ranking":
-        """Give the present settings a row, in place of the same quorums if they qualify."""
+        """Give the present settings a row, in place of the same quorums if they qualify.
+
+        Strict quorums that are never stale keep their row.
+        """
         own = self.present
         if any(each.config == own.config for each in self.candidates):
             return self
         candidates = [
-            own if each.choice[:3] == own.choice[:3] and not own.lacks else each
+            own
+            if each.choice[:3] == own.choice[:3]
+            and not own.lacks
+            and not is_never_stale(each.config)
+            else each
             for each in self.candidates
         ]
         candidates += [own] * all(each is not own for each in candidates)
         return Ranking([_build_row(each, candidates) for each in candidates], candidates, own)
+
+
+def make_strict(table: TableConfig) -> TableConfig | None:
+    """Return the table with `sloppy=false`, if only that keeps it from never being stale."""
+    strict = replace(table, sloppy=False)
+    return strict if is_never_stale(strict) and not is_never_stale(table) else None
 
 
 def rank_quorums(
@@ -193,8 +207,11 @@ def rank_quorums(
             lacks = (*lacks, UNBOUNDED)
         return Candidate(config, choice, (*lacks,), untried=losses.get((config.r, config.w), ()))
 
-    def rank(sizes: Iterable[int]) -> Ranking:
+    def rank(sizes: Sequence[int]) -> Ranking:
         choices = [count_fallbacks(choose_sloppy(each)) for n in sizes for each in model_quorums(n)]
+        strict = make_strict(now) if live.exists and now.n in sizes else None
+        if strict and all(_apply(now, each) != strict for each in choices):
+            choices.append(count_fallbacks(modelled._replace(sloppy=False)))
         rows = rank_choices(choices, others, traffic, check)
         candidates = [describe(_apply(now, row.choice), row.choice, row.lacks) for row in rows]
         present = describe(now, own, find_unmet(own, others, traffic, check))
@@ -203,8 +220,8 @@ def rank_quorums(
         )
 
     others = requirements.waive_staleness()
-    (own,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
-    own = count_fallbacks(own if now.is_global else own._replace(sloppy=now.sloppy))
+    (modelled,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
+    own = count_fallbacks(modelled if now.is_global else modelled._replace(sloppy=now.sloppy))
     usual = sorted({now.n, min(USUAL_N, holders)})
     ranking = rank(counts or usual)
     if not counts and holders >= LARGE_N and (now.is_strong or ranking.candidates[0].lacks):
@@ -236,11 +253,13 @@ def rank_placements(
 
     def describe(row: RegionalAdvice) -> Candidate:
         config = place(row.design)
+        if row.sloppy is not None:
+            config = replace(config, sloppy=row.sloppy)
         (here,) = [each for each in row.outlooks if each.region == live.region]
-        stale = _list_stale(here)
-        choice = QuorumChoice(
-            config.n, config.r, config.w, here.read_p99_ms, here.write_p99_ms, stale, {}
-        )._replace(read_p50_ms=here.read_p50_ms, write_p50_ms=here.write_p50_ms)
+        quorums = config.n, config.r, config.w
+        choice = choice_from_outlook(*quorums, here)._replace(
+            read_samples=samples[0], write_samples=samples[1]
+        )
         figures = [
             users[each.region] * np.array((each.read_p99_ms, each.write_p99_ms, *each.errors_ms))
             for each in row.outlooks
@@ -249,7 +268,7 @@ def rank_placements(
         names = "read_p99_ms", "write_p99_ms", "read_error_ms", "write_error_ms"
         means: dict[str, Any] = dict(zip(names, np.sum(figures, axis=0).tolist(), strict=True))
         untried = [
-            (f"in {each.region}", choice._replace(stale=_list_stale(each)))
+            (f"in {each.region}", choice_from_outlook(*quorums, each))
             for each in row.outlooks
             if users[each.region]
         ]
@@ -258,9 +277,18 @@ def rank_placements(
             lacks = tuple(dict.fromkeys([*lacks, UNBOUNDED]))  # the present table may be sloppy
         return Candidate(config, choice, lacks, choice._replace(**means), untried=untried)
 
-    hops_ms = [each for samples in live.round_trips_ms.values() for each in samples]
+    def offer_strict(row: RegionalAdvice) -> list[RegionalAdvice]:
+        if not (row.design == own and live.exists and (strict := make_strict(now))):
+            return [row]
+        losses = list_losses(requirements.tolerance)
+        problems = [each for loss in losses for each in analysis.find_problems(strict, loss)]
+        lacks = tuple(dict.fromkeys([*row.lacks, *problems]))
+        return [row._replace(sloppy=True), row._replace(sloppy=False, lacks=lacks)]
+
+    samples = live.count_samples()
+    hops_ms = [each for trips in live.round_trips_ms.values() for each in trips]
     rows = rank_designs(
-        model._replace(client_ms=float(np.median(hops_ms)), samples=live.count_samples()),
+        model._replace(client_ms=float(np.median(hops_ms)), samples=samples),
         users,
         requirements.waive_staleness(),
         traffic,
@@ -268,13 +296,10 @@ def rank_placements(
         present=own,
         check=lambda design, tolerance: analysis.find_problems(place(design), tolerance),
     )
+    rows = [each for row in rows for each in offer_strict(row)]
     candidates = [*map(describe, rows)]
     ranking = Ranking(rows, candidates, next(each for each in candidates if each.config == now))
     return ranking.revise(lambda each: each.judge_staleness(requirements.stale, traffic))
-
-
-def _list_stale(outlook: RegionOutlook) -> list[tuple[float, float]]:
-    return list(zip(AGES_MS, outlook.stale.tolist(), strict=True))
 
 
 def _build_row(candidate: Candidate, candidates: Sequence[Candidate]) -> Advice:

@@ -14,8 +14,10 @@ from dynamo.util.quantities import format_percentage
 from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import FaultTolerance
+from dynamo_bench.tuning.tails import count_scarce
 
 LATENCIES = ("read_p50_ms", "read_p99_ms", "write_p50_ms", "write_p99_ms")
+TAILS = ("read_p999_ms", "write_p999_ms")
 _DEFAULTS = {
     "value_bytes_max": None,
     "siblings_max": None,
@@ -33,6 +35,8 @@ class Side(NamedTuple):
     survives: Sequence[FaultTolerance]
     load: str = ""
     """After a trial: its requests per second, over all tables."""
+    tails: Sequence[str] = ()
+    """The operations whose p99.9 is shown."""
 
     def as_json(self) -> dict[str, Any]:
         config, choice, lacks, *_ = self.candidate
@@ -40,8 +44,10 @@ class Side(NamedTuple):
         modelled = self.candidate.modelled or choice
         return {
             "settings": list_settings(config),
-            **{name: round_figure(getattr(choice, name)) for name in LATENCIES},
-            "modelled": {name: round_figure(getattr(modelled, name)) for name in LATENCIES},
+            **{name: round_figure(getattr(choice, name)) for name in LATENCIES + TAILS},
+            "modelled": {name: round_figure(getattr(modelled, name)) for name in LATENCIES + TAILS},
+            "read_samples": choice.read_samples,
+            "write_samples": choice.write_samples,
             "p_stale_at_0": round_figure(choice.stale_after(0)),
             "source": choice.describe_source(),
             "staleness": describe_staleness(self.candidate),
@@ -62,6 +68,9 @@ class Side(NamedTuple):
             if error_ms:
                 error = f"± {error_ms:,.2f}" if isfinite(error_ms) else "(few samples)"
                 cells[f"{name} p99 ms"] += f" {error}"
+        for name in self.tails:
+            warning = " (few samples)" if count_scarce([choice], [name]) else ""
+            cells[f"{name} p99.9 ms"] = format_figure(choice.get_p999_ms(name), ",.2f") + warning
         cells["latencies from"] = choice.describe_source()
         estimate, age = self.candidate.staleness, self.candidate.age or "in the trace"
         figure = f"{estimate.describe_share()} {estimate.when}".strip()

@@ -11,7 +11,7 @@ from dynamo.model.stale_reads import (
 )
 from dynamo.operations.load.summary import Staleness
 from dynamo_bench.tuning.live.candidates import USUAL_N, Candidate
-from dynamo_bench.tuning.requirements import UNBOUNDED, Requirements, StalenessLimit
+from dynamo_bench.tuning.requirements import NEVER_STALE, UNBOUNDED, Requirements, StalenessLimit
 
 UNCONFIRMED = "gives up R + W > N, unconfirmed"
 STALER = "can miss more writes than the present settings, unconfirmed"
@@ -64,7 +64,7 @@ def require_confirmation(
 def explain_probes(candidate: Candidate, limit: StalenessLimit | None) -> Iterator[str]:
     """Give the verdict on the limit for settings that were probed."""
     config, choice, estimate = candidate.config, candidate.choice, candidate.staleness
-    if limit is None or choice.probed is None or is_never_stale(config):
+    if limit is None or limit == NEVER_STALE or choice.probed is None or is_never_stale(config):
         return
     stale, probes = choice.probed
     quorums = f"N={config.n} " * (config.n != USUAL_N) + f"R={config.r} W={config.w}"

@@ -58,7 +58,10 @@ def render_context(setting: Sequence[tuple[str, str]], conditions: Sequence[str]
         yield from map(render_paragraph, conditions)
 
 
-def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str]) -> Iterator[str]:
+def render_evidence(
+    sides: Sequence[Side], ranking: Ranking, notes: Sequence[str], tails: Sequence[str] = ()
+) -> Iterator[str]:
+    """`tails` has the operations whose p99.9 is shown too."""
     yield render_heading("Evidence")
     if sides:
         headers = ["", *(side.title for side in sides)]
@@ -77,17 +80,20 @@ def render_evidence(sides: Sequence[Side], ranking: Ranking, notes: Sequence[str
             format_settings(each.config),
             format_figure(each.choice.read_p99_ms, ",.2f"),
             format_figure(each.choice.write_p99_ms, ",.2f"),
+            *(format_figure(each.choice.get_p999_ms(name), ",.2f") for name in tails),
             each.choice.describe_source(),
             each.describe_staleness(),
             "; ".join(each.lacks),
         ]
         for rank, title, each in shown
     ]
-    headers = ["", "settings", "read p99 ms", "write p99 ms", "from", "staleness", "unmet"]
+    figures = ["read p99 ms", "write p99 ms", *(f"{name} p99.9 ms" for name in tails)]
+    headers = ["", "settings", *figures, "from", "staleness", "unmet"]
+    text_columns = [at for at, header in enumerate(headers) if header not in figures]
     is_regional = ranking.present.overall is not None
     order = "The best for all users comes first." if is_regional else RANKING_ORDER
     caption = f"The figures are for this client. {order}"
-    yield render_table(headers, rows, caption, text_columns=(0, 1, 4, 5, 6))
+    yield render_table(headers, rows, caption, text_columns=text_columns)
     is_tried = any(each.choice.probed for each in ranking.candidates)
     plotted = [
         (_name_point(rank or title, each.config), each)
@@ -112,8 +118,9 @@ def _render_chart(
         if isfinite(p99_ms := each.choice.weigh_p99_ms(read_share)):
             config, staleness = each.config, each.staleness
             point = max(staleness.share, STALE_MIN), p99_ms
-            text = f"{label} ({staleness.describe_share()})" if staleness.share else label
-            text = f"{marks[point].label}, {text}" if point in marks else text
+            share = f" ({staleness.describe_share()})" if staleness.share else ""
+            earlier = f"{marks[point].label.removesuffix(share)}, " if point in marks else ""
+            text = earlier + label + share
             marks[point] = Mark(text, config.r, has_overlap(config), is_key=not marks)
     if marks:
         x_label = f"stale reads {plotted[0][1].age or 'in the trace'}"

@@ -1,10 +1,11 @@
 """What `tune` does with a running cluster: rank, try, and compare with the present settings."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from math import inf
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import typer
@@ -18,7 +19,13 @@ from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.tuning.advice import NOTHING_QUALIFIES, Advice, build_ranking_table, is_too_close
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.live import comparison, evidence
-from dynamo_bench.tuning.live.candidates import Candidate, Ranking, rank_placements, rank_quorums
+from dynamo_bench.tuning.live.candidates import (
+    Candidate,
+    Ranking,
+    make_strict,
+    rank_placements,
+    rank_quorums,
+)
 from dynamo_bench.tuning.live.cluster import LiveCluster, observe
 from dynamo_bench.tuning.live.comparison import Side, format_settings
 from dynamo_bench.tuning.live.demand import Demand
@@ -29,7 +36,14 @@ from dynamo_bench.tuning.pbs.measured import ClusterIdle
 from dynamo_bench.tuning.regions.advice import RegionalAdvice
 from dynamo_bench.tuning.regions.options import parse_users
 from dynamo_bench.tuning.regions.report import design_as_json, outlooks_table, ranking_table
-from dynamo_bench.tuning.requirements import Requirements, StalenessLimit, find_unmet
+from dynamo_bench.tuning.requirements import (
+    NEVER_STALE,
+    Requirements,
+    StalenessLimit,
+    find_slow_tails,
+    find_unmet,
+)
+from dynamo_bench.tuning.tails import count_scarce, explain_scarce
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import Database
 
@@ -38,6 +52,10 @@ TRIED_MAX = 3
 RIVALS_SHOWN = 3
 NOTES_MAX = 3
 """Notes after the verdict. The JSON and the report have the others as details."""
+STRICT_OFFER = (
+    "With sloppy=false, the same quorums never return a stale value, but a request fails if too "
+    "few of its owners are up. For that, run"
+)
 
 
 class Question(NamedTuple):
@@ -79,6 +97,17 @@ class Recommendation(NamedTuple):
     details: Sequence[str] = ()
     """The notes of less importance."""
     trial: TrialSize | None = None
+    tails: Sequence[str] = ()
+    """The operations that have a limit on their p99.9."""
+    scarce: Mapping[str, int] = MappingProxyType({})
+    """Those that have too few samples for it, with the lowest count of a candidate."""
+    strict_command: str | None = None
+    """If a sloppy table's settings stay: the command that makes the same quorums strict."""
+
+    @property
+    def offer(self) -> list[str]:
+        """The line that offers `strict_command`, if there is one."""
+        return [f"{STRICT_OFFER} `{self.strict_command}`."] if self.strict_command else []
 
     @property
     def sides(self) -> list[Side]:
@@ -121,6 +150,8 @@ class Recommendation(NamedTuple):
             "notes": self.notes,
             "details": self.details,
             "conditions": self.conditions,
+            "too_few_samples": dict(self.scarce),
+            "strict_command": self.strict_command,
         }
 
 
@@ -138,9 +169,9 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         lambda each: judge(evidence.add_measurements(each, now, measured, limit))
     )
     tried: dict[TableConfig, Candidate] = {}
-    size = None
+    size, tails = None, [*question.requirements.tail_limits_ms]
     if question.trial and (contenders := _list_contenders(live, ranking, question)):
-        choices, size = await run_trial(db, contenders, question.trial, limit)
+        choices, size = await run_trial(db, contenders, question.trial._replace(tails=tails), limit)
         for each, choice in zip(contenders, choices, strict=True):
             tried[each.config] = judge(_apply_trial(each, choice, question))
     own = tried.get(now, ranking.present)
@@ -159,7 +190,8 @@ async def recommend(db: Database, question: Question) -> Recommendation:
 
     def describe(title: str, candidate: Candidate | None) -> Side | None:
         load = size.describe_rate() if size else ""
-        return candidate and Side(title, candidate, analysis.list_survived(candidate.config), load)
+        survived = analysis.list_survived(candidate.config) if candidate else []
+        return candidate and Side(title, candidate, survived, load, tails)
 
     command = definition = None
     if best and not (present and best.config == present.config):
@@ -167,11 +199,18 @@ async def recommend(db: Database, question: Question) -> Recommendation:
     if best and live.table.spec is None:
         definition = comparison.format_definition(best.config)
     other = next(iter(_list_others(qualified, best)), None) if best and not command else None
+    strict_command = None
+    if best and not command and (strict := _find_strict(best, ranking.candidates)):
+        strict_command = comparison.format_command(question.table, strict.config, exists=True)
+    scarce = size.scarce if size else count_scarce([ranking.present.choice], tails)
     staleness = [*_explain_staleness(ranking, best, [*tried.values()], limit)]
     notes = [
         " ".join(_explain_cluster(live, question, analysis.impaired)),
         *staleness[:1],
         f"{OWN_WRITES_WARNING}." if best and not evidence.has_overlap(best.config) else "",
+        size.explain_scarce()
+        if size
+        else explain_scarce(scarce, "model", "measure it with --trial"),
         *_explain_shortfalls(size),
         *_explain_ties(best, rivals, question),
         *_explain_medians(best),
@@ -196,6 +235,9 @@ async def recommend(db: Database, question: Question) -> Recommendation:
         describe("alternative", other),
         notes[NOTES_MAX:],
         size,
+        tails,
+        scarce,
+        strict_command,
     )
 
 
@@ -208,21 +250,25 @@ def show(advice: Recommendation, table: str, report: Path | None, *, as_json: bo
         if placements := [row for row in rows if isinstance(row, RegionalAdvice)]:
             out.print(ranking_table(placements))
             if not (first := placements[0]).lacks:
-                out.print(outlooks_table([(first.design, first.outlooks)]))
+                out.print(outlooks_table([(first.design, first.outlooks)], advice.tails))
         else:
-            out.print(build_ranking_table([row for row in rows if isinstance(row, Advice)]))
+            out.print(
+                build_ranking_table([row for row in rows if isinstance(row, Advice)], advice.tails)
+            )
         if advice.sides:
             out.print(comparison.build_table(advice.sides))
-        out.print(*advice.notes, advice.verdict, sep="\n", markup=False, soft_wrap=True)
+        out.print(
+            *advice.notes, *advice.offer, advice.verdict, sep="\n", markup=False, soft_wrap=True
+        )
     if report:
         from dynamo_bench.tuning.live import handout  # it loads matplotlib
 
-        notes = [*advice.notes, *advice.details]
+        notes = [*advice.notes, *advice.offer, *advice.details]
         other = advice.present if advice.command else advice.alternative
         parts = [
             *handout.render_verdict(advice.headline, advice.proposed, other, advice.command),
             *handout.render_context(advice.setting, advice.conditions),
-            *handout.render_evidence(advice.sides, advice.ranking, notes),
+            *handout.render_evidence(advice.sides, advice.ranking, notes, advice.tails),
         ]
         page = handout.render_handout(table, parts)
         report.write_text(page, encoding="utf-8")
@@ -286,7 +332,10 @@ def _list_qualified(
 
 def _list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> list[Candidate]:
     """Return the present settings and the best others, one of which no probe can reject."""
-    own, qualified = ranking.present, _list_qualified(ranking, question)
+    own = ranking.present
+    qualified = [*_list_qualified(ranking, question), *_list_doubtful(ranking, question)]
+    if question.requirements.stale == NEVER_STALE and live.exists:
+        qualified.sort(key=lambda each: each.config != make_strict(own.config))
     others = _list_others(qualified, own) if live.exists and not own.lacks else qualified
     safe = [each for each in others if not evidence.find_risk(each.config, own)]
     if question.requirements.stale and not is_never_stale(own.config):
@@ -296,6 +345,25 @@ def _list_contenders(live: LiveCluster, ranking: Ranking, question: Question) ->
     if safe and not any(each is safe[0] for each in best):
         best = [*best[: TRIED_MAX - 1], safe[0]]
     return [*best, own] if live.exists else best
+
+
+def _list_doubtful(ranking: Ranking, question: Question) -> list[Candidate]:
+    """Return other settings that miss only a modelled p99.9, which rests on too few samples."""
+    requirements = question.requirements
+    doubtful = [
+        each
+        for each in ranking.candidates
+        if each.lacks
+        and {*each.lacks} <= {*find_slow_tails(each.choice, requirements)}
+        and each.config != ranking.present.config
+    ]
+    return [each for each in doubtful if each.config.w > 1 or requirements.tolerance]
+
+
+def _find_strict(own: Candidate, candidates: Sequence[Candidate]) -> Candidate | None:
+    """Return the same quorums with `sloppy=false`, if they qualify and are never stale."""
+    strict = make_strict(own.config)
+    return next((each for each in candidates if each.config == strict and not each.lacks), None)
 
 
 def _apply_trial(candidate: Candidate, choice: QuorumChoice, question: Question) -> Candidate:
@@ -313,13 +381,19 @@ def _apply_trial(candidate: Candidate, choice: QuorumChoice, question: Question)
 def _choose(
     present: Candidate | None, qualified: Sequence[Candidate], question: Question
 ) -> tuple[Candidate | None, list[Candidate]]:
-    """Return the proposal and its rivals. A change must be measurably better than the present."""
+    """Return the proposal and its rivals. A change must be measurably better than the present.
+
+    To rule out stale reads, the present quorums become strict rather than giving way to others.
+    """
     own = [present] if present and not present.lacks else []
     if own:
         qualified = [*_list_others(qualified, own[0]), *own]
     qualified = _drop_risky(qualified, question.requirements)
     if not qualified:
         return None, []
+    strict = present and _find_strict(present, qualified)
+    if strict and question.requirements.stale == NEVER_STALE:
+        return strict, []
     best, share = qualified[0], question.traffic.read_share
     if own and qualified[-1] is own[0]:
         before, after = own[0].ranked, best.ranked

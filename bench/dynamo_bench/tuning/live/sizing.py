@@ -1,4 +1,4 @@
-"""Chooses a trial's length and rates, so that it can confirm a staleness limit.
+"""Chooses a trial's length and rates, so that it can confirm a staleness limit or a p99.9.
 
 A *probe* writes a new item and reads it after the limit's age, which makes two requests.
 
@@ -6,10 +6,13 @@ Confirming a limit of 0.1 % takes 5,700 reads of new items for each choice.
 
 A trial sends 100 to 500 requests per second (`--rate`), and at most 5 MB per second. Within that
 range it sends as many requests per second as the real table gets, or 200 if the table's rate is
-unknown. It raises the rate if your limit needs more reads.
+unknown. It raises the rate if your limit needs more reads. A limit on the p99.9 only lengthens the
+trial, because a higher rate would change the latency.
 """
 
+from collections.abc import Mapping, Sequence
 from math import ceil
+from types import MappingProxyType
 from typing import NamedTuple
 
 from dynamo.model.stale_reads import format_share
@@ -17,6 +20,7 @@ from dynamo.util.quantities import format_decimal
 from dynamo_bench.harness.workloads.actions import Profile
 from dynamo_bench.tuning.live.demand import RATE_MAX
 from dynamo_bench.tuning.requirements import StalenessLimit
+from dynamo_bench.tuning.tails import SAMPLES_MIN, explain_scarce
 
 SECONDS_MIN, SECONDS_MAX = 60, 120
 """The range of the default length."""
@@ -30,6 +34,8 @@ RATE_FACTOR = 2
 """A trial's rate resembles the table's within this factor."""
 CONFIRMING_SAMPLES = 5.7
 """Divided by a share: the probes that put the 95 % interval below it, even if one is stale."""
+TAIL_MARGIN = 1.1
+"""Requests arrive at random, so a trial aims at more samples than a p99.9 needs."""
 
 
 class TrialPlan(NamedTuple):
@@ -42,6 +48,13 @@ class TrialPlan(NamedTuple):
     """Otherwise probes may raise the rate to RATE_MAX."""
     table_rate: float | None = None
     """The real table's requests per second, if known."""
+    tails: Sequence[str] = ()
+    """The operations, `read` or `write`, whose p99.9 is to be measured."""
+
+    def list_tail_shares(self) -> dict[str, float]:
+        """Return each one's share of the workload."""
+        read_share = self.profile.mix.get("read", 0.0) / sum(self.profile.mix.values())
+        return {name: read_share if name == "read" else 1 - read_share for name in self.tails}
 
 
 class TrialSize(NamedTuple):
@@ -55,6 +68,8 @@ class TrialSize(NamedTuple):
     """Says what the limit needs, if this trial is too small."""
     achieved_rate: float | None = None
     """After the trial: the requests per second that were answered. The others are requested."""
+    scarce: Mapping[str, int] = MappingProxyType({})
+    """A table's samples of the operations that have too few for a p99.9: expected, then real."""
 
     @property
     def rate(self) -> float:
@@ -74,7 +89,19 @@ class TrialSize(NamedTuple):
 
     def describe(self, table_rate: float | None = None) -> str:
         size = f"The trial takes {self.seconds:g} s, and aims at {self.rate:.0f} requests a second."
-        return " ".join(filter(None, [size, self.shortfall, self.compare_rate(table_rate)]))
+        return " ".join(
+            filter(
+                None, [size, self.shortfall, self.explain_scarce(), self.compare_rate(table_rate)]
+            )
+        )
+
+    def explain_scarce(self) -> str:
+        """Return a warning if a p99.9 has too few samples, with a length that suffices."""
+        remedy = "use a --trace that has such requests, or more --seconds"
+        if fewest := min(self.scarce.values(), default=0):
+            seconds = _compute_tail_s(fewest / (self.seconds - self.fill_s))
+            remedy = f"pass --seconds {seconds}, or a higher --rate"
+        return explain_scarce(self.scarce, "trial", remedy)
 
     def compare_rate(self, table_rate: float | None) -> str:
         """Return a warning if the trial's load is unlike the table's."""
@@ -88,8 +115,13 @@ class TrialSize(NamedTuple):
         )
 
 
-def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> TrialSize:
-    """Return the shortest trial that can confirm `limit` on this many probed tables."""
+def size_trial(
+    plan: TrialPlan, limit: StalenessLimit | None, tables: int, loaded: int = 1
+) -> TrialSize:
+    """Return the shortest trial that can confirm `limit` and measure the plan's tails.
+
+    `loaded` tables share the workload, and `tables` of them are probed.
+    """
     rate_max = plan.rate if plan.is_rate_fixed else max(plan.rate, RATE_MAX)
     needed = ceil(CONFIRMING_SAMPLES / limit.share) if limit and limit.share else 0
 
@@ -99,6 +131,11 @@ def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> Tr
     needed_s, seconds = compute_needed_s(rate_max), plan.seconds or SECONDS_MIN
     if plan.seconds is None and needed_s <= SECONDS_MAX:  # rather longer than faster
         seconds = min(max(compute_needed_s(plan.rate), SECONDS_MIN), SECONDS_MAX)
+    shares = {name: share / loaded for name, share in plan.list_tail_shares().items()}
+    if plan.seconds is None:
+        usual_rate = (1 - PROBE_SHARE_MIN) * plan.rate
+        tails_s = [_compute_tail_s(usual_rate * share) for share in shares.values() if share]
+        seconds = max([seconds, *(each for each in tails_s if each <= SECONDS_MAX)])
     probes_per_rate = (seconds - _compute_fill_s(seconds)) / (2 * tables)
     probes, shortfall = ceil(PROBE_SHARE_MIN * plan.rate * probes_per_rate), ""
     if needed <= PROBE_SHARE_MAX * rate_max * probes_per_rate:
@@ -111,7 +148,14 @@ def size_trial(plan: TrialPlan, limit: StalenessLimit | None, tables: int) -> Tr
         )
     probe_rate = min(probes / probes_per_rate, PROBE_SHARE_MAX * rate_max)
     workload_rate = min((1 - PROBE_SHARE_MIN) * plan.rate, rate_max - probe_rate)
-    return TrialSize(seconds, workload_rate, probes, probe_rate, shortfall)
+    requests = workload_rate * (seconds - _compute_fill_s(seconds))
+    expected = {name: round(requests * share) for name, share in shares.items()}
+    scarce = {name: count for name, count in expected.items() if count < SAMPLES_MIN}
+    return TrialSize(seconds, workload_rate, probes, probe_rate, shortfall, scarce=scarce)
+
+
+def _compute_tail_s(samples_per_s: float) -> int:
+    return ceil(FILL_S_MAX + TAIL_MARGIN * SAMPLES_MIN / samples_per_s)
 
 
 def _compute_fill_s(seconds: float) -> float:

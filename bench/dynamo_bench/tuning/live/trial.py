@@ -34,6 +34,7 @@ from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.live.sizing import TrialPlan, TrialSize, size_trial
 from dynamo_bench.tuning.pbs.measured import ClusterIdle, build_model, fetch_delays, read_pages
 from dynamo_bench.tuning.requirements import StalenessLimit
+from dynamo_bench.tuning.tails import count_scarce
 from dynamo_bench.tuning.workloads.items import open_items
 from dynamo_bench.tuning.workloads.load_client import LatencyRecorder, LoadClient
 from dynamo_client import Database, DynamoError
@@ -123,7 +124,7 @@ async def run_trial(
     """
     age_ms = (limit.after_ms or 0.0) if limit else 0.0
     unsure = [at for at, each in enumerate(candidates) if limit and not is_never_stale(each.config)]
-    size = size_trial(plan, limit if unsure else None, len(unsure or candidates))
+    size = size_trial(plan, limit if unsure else None, len(unsure or candidates), len(candidates))
     typer.echo(size.describe(plan.table_rate), err=True)
     keys = max(1, min(len(plan.profile.sizes), round(size.fill_s * plan.rate / len(candidates))))
     profile, partitions = plan.profile.shrink(keys), db.ring().partitions
@@ -164,7 +165,8 @@ async def run_trial(
     if not all(each.counts["operations"] for each in subjects):
         raise CannotMeasure("the trial was too short to measure; raise --rate or --seconds")
     pairs = zip(subjects, candidates, strict=True)
-    return [subject.summarize(each.choice, age_ms) for subject, each in pairs], size
+    choices = [subject.summarize(each.choice, age_ms) for subject, each in pairs]
+    return choices, size._replace(scarce=count_scarce(choices, plan.tails))
 
 
 def place_hot_keys(profile: Profile, real: TableId, scratch: TableId, partitions: int) -> Profile:

@@ -16,7 +16,7 @@ from dynamo.toolkit.staleness.regions import (
     build_majority_design,
 )
 from dynamo.util.quantities import format_decimal
-from dynamo_bench.tuning.choices import AGES_MS, QuorumChoice
+from dynamo_bench.tuning.choices import AGES_MS, choice_from_outlook
 from dynamo_bench.tuning.requirements import (
     UNBOUNDED,
     FaultTolerance,
@@ -44,6 +44,8 @@ class RegionalAdvice(NamedTuple):
     """The mean over users and operations of their region's p99."""
     lacks: tuple[str, ...]
     """Unmet requirements; empty if the design qualifies."""
+    sloppy: bool | None = None
+    """Set only for the two rows of a table's present design, which differ in nothing else."""
 
 
 def rank_designs(
@@ -101,6 +103,13 @@ def list_designs(users: Mapping[str, float], *, strong: bool) -> Iterator[TableD
                 yield build_majority_design(kind, regions)
 
 
+def list_losses(tolerance: FaultTolerance | None) -> list[FaultTolerance]:
+    """Return the failures to check. Surviving a region includes surviving a node."""
+    if tolerance is None:
+        return []
+    return [tolerance, FaultTolerance(1, "node")] if tolerance.unit == "region" else [tolerance]
+
+
 def _find_unmet(
     design: TableDesign,
     outlooks: Sequence[RegionOutlook],
@@ -112,8 +121,7 @@ def _find_unmet(
     n = design.regions[0][1] if design.kind == "local" else design.copies
     tolerance, rpo_ms = requirements.tolerance, requirements.rpo_ms
     for each in outlooks:
-        stale = list(zip(AGES_MS, each.stale.tolist(), strict=True))
-        choice = QuorumChoice(n, design.r, design.w, each.read_p99_ms, each.write_p99_ms, stale, {})
+        choice = choice_from_outlook(n, design.r, design.w, each)
         if users[each.region]:
             unmet = find_unmet(choice, requirements, traffic, lambda *_: ())
             yield from (f"{each.region}: {problem}" for problem in unmet)
@@ -124,11 +132,12 @@ def _find_unmet(
     can_be_stale = design.kind == "local" and (len(design.regions) > 1 or design.r + design.w <= n)
     if can_be_stale and requirements.limits_staleness_in_loss:
         yield UNBOUNDED  # the regional model of staleness has no faults
-    if tolerance.unit == "region":
+    for loss in list_losses(tolerance):
         if check:
-            yield from check(design, tolerance)
-        for lost in () if check else combinations(users, min(tolerance[0], len(users))):
-            if not design.survives(lost):
-                yield f"stops without {' and '.join(lost)}"
-        tolerance = FaultTolerance(1, "node")  # Surviving a region includes surviving a node.
-    yield from check(design, tolerance) if check else check_assumed_zones(choice, tolerance)
+            yield from check(design, loss)
+        elif loss.unit == "region":
+            for lost in combinations(users, min(loss.nodes_or_zones, len(users))):
+                if not design.survives(lost):
+                    yield f"stops without {' and '.join(lost)}"
+        else:
+            yield from check_assumed_zones(choice, loss)

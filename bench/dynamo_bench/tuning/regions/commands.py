@@ -72,7 +72,7 @@ def recommend_design(
     out.print(verdict if best else "No placement meets all requirements.", markup=False)
     out.print(ranking_table(ranking))
     if best:
-        out.print(outlooks_table([(design, first.outlooks)]))
+        out.print(outlooks_table([(design, first.outlooks)], [*requirements.tail_limits_ms]))
         out.print(best, markup=False, soft_wrap=True)
     return best is not None
 

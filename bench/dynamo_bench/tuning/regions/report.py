@@ -30,11 +30,15 @@ def design_as_json(design: TableDesign, outlooks: Sequence[RegionOutlook]) -> di
     }
 
 
-def outlooks_table(designs: Sequence[tuple[TableDesign, Sequence[RegionOutlook]]]) -> Table:
+def outlooks_table(
+    designs: Sequence[tuple[TableDesign, Sequence[RegionOutlook]]], tails: Sequence[str] = ()
+) -> Table:
+    """`tails` has the operations whose p99.9 is shown too."""
     table = Table(
         *numeric_columns("R", "W"),
         "users in",
         *numeric_columns("read p50", "p99 ms", "write p50", "p99 ms"),
+        *numeric_columns(*(f"{name} p99.9 ms" for name in tails)),
         *numeric_columns("fresh at once", "99.9 % after ms", "fail", "RPO ms"),
     )
     for design, outlooks in designs:
@@ -45,6 +49,7 @@ def outlooks_table(designs: Sequence[tuple[TableDesign, Sequence[RegionOutlook]]
                 str(design.w),
                 Text(each.region + via),
                 *(format_figure(latency_ms, ",.1f") for latency_ms in each[2:6]),
+                *(format_figure(getattr(each, f"{name}_p999_ms"), ",.1f") for name in tails),
                 format_percentage(_find_fresh_share(each), 1),
                 format_figure(_find_visibility_ms(each), ",.0f"),
                 format_percentage(each.p_failed),
@@ -63,11 +68,11 @@ def ranking_table(ranking: Sequence[RegionalAdvice]) -> Table:
         "unmet",
         caption="The figures of placements and regions are modelled. The first region is home.",
     )
-    for rank, (design, outlooks, p99_ms, lacks) in enumerate(ranking[:SHOWN], 1):
+    for rank, (design, outlooks, p99_ms, lacks, sloppy) in enumerate(ranking[:SHOWN], 1):
         rpo_ms = max(each.rpo_ms for each in outlooks)
         table.add_row(
             "" if lacks else str(rank),
-            design.kind,
+            design.kind + {None: "", True: ", sloppy", False: ", strict"}[sloppy],
             Text(format_regions(design.regions)),
             str(design.r),
             str(design.w),

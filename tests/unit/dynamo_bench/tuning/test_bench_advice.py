@@ -17,6 +17,8 @@ from dynamo_bench.tuning.advice import format_table_config, rank_choices
 from dynamo_bench.tuning.choices import QuorumChoice, choices_from_model, choices_from_results
 from dynamo_bench.tuning.entries import read_entry
 from dynamo_bench.tuning.requirements import (
+    CAN_BE_STALE,
+    NEVER_STALE,
     BadRequirement,
     FaultTolerance,
     Requirements,
@@ -40,6 +42,7 @@ def test_parses_requirements() -> None:
     assert (parse_duration_ms("10ms"), parse_duration_ms("1.5s")) == (10, 1500)
     assert parse_staleness("0.1%@100ms") == StalenessLimit(pytest.approx(0.001), 100)
     assert parse_staleness("2%") == StalenessLimit(0.02, None)
+    assert parse_staleness("0%") == parse_staleness("0%@0ms") != parse_staleness("0%@1s")
     assert (parse_tolerance("1-node"), parse_tolerance("2-zones")) == (
         FaultTolerance(1, "node"),
         FaultTolerance(2, "zone"),
@@ -68,6 +71,13 @@ def test_staleness_is_interpolated() -> None:
         (QUICK, Requirements(read_p99_ms=0.5, write_p99_ms=4), ["read p99 1 ms", "write p99 5 ms"]),
         (QUICK, Requirements(stale=StalenessLimit(0.1, 10)), ["20.00% stale after 10 ms"]),
         (QUICK, Requirements(stale=StalenessLimit(0.01, None)), ["10.00% stale"]),
+        (
+            SAFE._replace(read_p999_ms=30.0, write_p999_ms=400.0),
+            Requirements(read_p999_ms=30, write_p999_ms=300),
+            ["write p99.9 400 ms"],
+        ),
+        (SAFE, Requirements(stale=NEVER_STALE), []),
+        (SAFE._replace(sloppy=True), Requirements(stale=NEVER_STALE), [CAN_BE_STALE]),
         (QUICK, SURVIVE_NODE, ["writes may be lost with 1 node"]),
         (SAFE, Requirements(tolerance=FaultTolerance(1, "zone")), []),
         (SLOW, Requirements(tolerance=FaultTolerance(1, "zone")), ["stops without 1 zone"]),
@@ -159,6 +169,7 @@ def test_only_reads_soon_after_a_write_may_be_stale() -> None:
     assert traffic.stale(QUICK) == pytest.approx((0.2 + 0 + 0.4) / 4, abs=0.01)
 
 
+@pytest.mark.slow
 def test_tune_accepts_a_sweep_or_a_fit(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     histogram = build_histogram([0.005] * 100)
     kind = OperationStats(
@@ -173,6 +184,10 @@ def test_tune_accepts_a_sweep_or_a_fit(tmp_path: Path, capsys: pytest.CaptureFix
     assert "w: 2" in document["cluster_yml"]
     assert run_bench("tune", str(tmp_path), "--read-p99", "1ms") == 1
     assert "no: read p99 5" in capsys.readouterr().out
+    assert run_bench("tune", str(tmp_path), "--read-p999", "1ms", "--json") == 1
+    printed = capsys.readouterr()
+    assert json.loads(printed.out)["too_few_samples"] == {"read": 100}
+    assert "too few samples" in printed.err
     assert run_bench("tune", str(tmp_path), "--delays", "none") == 2
     near = RESULT._replace(setup=setup._replace(delays="none"), kinds={"read": kind})
     near.save(tmp_path / "near.json")
@@ -190,3 +205,28 @@ def test_tune_accepts_a_sweep_or_a_fit(tmp_path: Path, capsys: pytest.CaptureFix
     arguments = ("--read-p99", "10ms", "--write-p99", "20ms", "--stale", "0.1%@100ms")
     assert run_bench("tune", *arguments) == 0
     assert "lnkd-disk" in capsys.readouterr().err, "the default fit must be named"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "source", [("--fit", "lnkd-disk"), ("--rtt", "eu:us=80", "--users", "eu=1")]
+)
+@pytest.mark.parametrize(("operation", "limit_ms"), [("read", 2), ("write", 50)])
+def test_tune_limits_the_p999_of_a_model(
+    source: tuple[str, ...], operation: str, limit_ms: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run_bench("tune", *source, f"--{operation}-p999", f"{limit_ms}ms", "--json") == 0
+    choices = json.loads(capsys.readouterr().out)["choices"]
+    assert any("p99.9" in each for choice in choices for each in choice["lacks"])
+    for choice in choices:
+        figures = choice["by_region"]["eu"] if "by_region" in choice else choice
+        assert figures[f"{operation}_p999_ms"] >= figures[f"{operation}_p99_ms"]
+        is_slow = figures[f"{operation}_p999_ms"] > limit_ms
+        assert any(f"{operation} p99.9" in each for each in choice["lacks"]) == is_slow
+
+
+def test_a_staleness_limit_of_zero_needs_no_age(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_bench("tune", "--fit", "lnkd-ssd", "--stale", "0%", "--json") == 0
+    choices = json.loads(capsys.readouterr().out)["choices"]
+    assert all(bool(each["lacks"]) == each["sloppy"] for each in choices)
+    assert run_bench("tune", "--fit", "lnkd-ssd", "--stale", "1%") == 2

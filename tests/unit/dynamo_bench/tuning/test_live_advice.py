@@ -46,7 +46,13 @@ from dynamo_bench.tuning.live.trial import _Subject
 from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
 from dynamo_bench.tuning.reports.drawing import LIGHT
-from dynamo_bench.tuning.requirements import UNBOUNDED, FaultTolerance, Requirements, StalenessLimit
+from dynamo_bench.tuning.requirements import (
+    UNBOUNDED,
+    FaultTolerance,
+    Requirements,
+    StalenessLimit,
+    parse_staleness,
+)
 from dynamo_bench.tuning.traffic import TrafficSummary
 from dynamo_client import connect
 from dynamo_client.cli import app
@@ -415,7 +421,7 @@ async def test_the_terminal_and_the_report_have_one_ranking(
     listed = re.findall(
         r">#?(\d?)[ a-z]*</td><td[^>]*>n=3 r=(\d) w=(\d) sloppy=(\w+)", page.split("Candidates")[1]
     )
-    assert (ranked, len(ranked)) == (listed, 9)
+    assert (ranked, len(ranked)) == (listed, 10)
 
 
 async def test_rows_with_the_same_quorums_differ(capsys: pytest.CaptureFixture[str]) -> None:
@@ -423,6 +429,120 @@ async def test_rows_with_the_same_quorums_differ(capsys: pytest.CaptureFixture[s
     advice = await advise(build_live("abc", CART), probed=None, requirements=never_stale)
     show(advice, "cart", None, as_json=False)
     assert re.findall(r"3\W+2\W+2\W+([a-z]+)", capsys.readouterr().out) == ["false", "true"]
+
+
+@pytest.mark.parametrize("probed", [None, (0, 5700)])
+@pytest.mark.parametrize("requirements", [Requirements(), FRESH])
+@pytest.mark.parametrize("regions", ["", "eeeuuu"])
+async def test_a_sloppy_table_is_offered_its_quorums_as_strict_ones(
+    regions: str,
+    requirements: Requirements,
+    probed: tuple[int, int] | None,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    table = replace(CART, regions=(("e", 3),) if regions else ())
+    live = build_live("abcabc", table, regions=regions)
+    live = live._replace(round_trips_ms={node: [1.0] * 20 for node in live.round_trips_ms})
+    requirements = requirements._replace(tolerance=None)
+    advice = await advise(live, probed=probed, requirements=requirements)
+    strict = replace(table, sloppy=False)
+    assert [each.lacks for each in advice.ranking.candidates if each.config == strict] == [()]
+    assert advice.command is None
+    assert advice.as_json()["strict_command"].endswith("r=2 w=2 sloppy=false --wait")
+    show(advice, "cart", None, as_json=False)
+    assert advice.strict_command in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("table", "requirements"),
+    [
+        (replace(CART, sloppy=False), Requirements()),
+        (replace(CART, r=1), Requirements()),
+        (LEDGER, Requirements()),
+        (replace(CART, r=1, w=3), survive(1, "node")),
+    ],
+    ids=["strict", "no overlap", "strong", "needs fallbacks"],
+)
+async def test_strict_quorums_are_not_offered_in_vain(
+    table: TableConfig, requirements: Requirements
+) -> None:
+    advice = await advise(build_live("abcde", table), probed=None, requirements=requirements)
+    assert advice.strict_command is None
+
+
+@pytest.mark.parametrize("probed", [None, (0, 5700)])
+@pytest.mark.parametrize("regions", ["", "eeeuuu"])
+async def test_a_limit_of_zero_selects_the_same_quorums_although_others_are_faster(
+    regions: str, probed: tuple[int, int] | None
+) -> None:
+    table = replace(CART, r=3, regions=(("e", 3),) if regions else ())
+    never_stale = Requirements(stale=parse_staleness("0%"))
+    live = build_live("abcabc", table, regions=regions)
+    advice = await advise(live, probed=probed, requirements=never_stale)
+    assert advice.proposed.candidate.config == replace(table, sloppy=False)
+    assert advice.ranking.candidates[0] == advice.proposed.candidate
+
+
+def build_with_slow_tail() -> LiveCluster:
+    """Half a percent of the round trips to n3 take 80 ms, which only R=3 must wait for."""
+    live = build_live("abc", replace(CART, r=3, sloppy=False))
+    return live._replace(round_trips_ms={**live.round_trips_ms, "n3": [3.0] * 995 + [80.0] * 5})
+
+
+async def test_a_limit_on_the_p999_rejects_what_the_p99_hides(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(candidates, "TRIALS", 5000)
+    limits = Requirements(read_p99_ms=10, read_p999_ms=10)
+    advice = await advise(build_with_slow_tail(), probed=None, requirements=limits)
+    document = advice.as_json()
+    assert document["present"]["lacks"] == ("read p99.9 80 ms",)
+    assert (document["present"]["read_p999_ms"], document["proposed"]["read_p999_ms"]) == (80, 1)
+    assert document["too_few_samples"] == {"read": 1600 // 3}
+    assert any("too few samples for a p99.9" in note for note in advice.notes)
+    show(advice, "cart", tmp_path / "cart.html", as_json=False)
+    for text in capsys.readouterr().out, (tmp_path / "cart.html").read_text():
+        assert "80.00 (few samples)" in text
+        assert "write p99.9" not in text
+
+
+async def test_a_trial_overrules_a_modelled_p999(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The model rejects every candidate, but it has too few samples to keep them from a trial."""
+
+    async def observe(*_: object, **__: object) -> LiveCluster:
+        return build_live("abc", CART)
+
+    async def run_trial(_: Any, tried: Any, plan: TrialPlan, limit: None) -> Any:
+        choices = [
+            choice._replace(write_p999_ms=9 if config == CART else 0.4, source="trial")
+            for config, choice, *_ in tried
+        ]
+        return choices, size_trial(plan, limit, 1)
+
+    monkeypatch.setattr(recommendation, "observe", observe)
+    monkeypatch.setattr(recommendation, "run_trial", run_trial)
+    db: Any = None
+    advice = await recommend(db, Question("cart", Requirements(write_p999_ms=0.5), trial=PLAN))
+    assert advice.present.candidate.lacks == ("write p99.9 9 ms",)
+    assert (advice.proposed.candidate.choice.source, advice.proposed.candidate.lacks) == (
+        "trial",
+        (),
+    )
+
+
+def test_a_default_trial_grows_to_measure_a_p999() -> None:
+    size = size_trial(PLAN._replace(rate=400, tails=["read", "write"]), None, 4, 4)
+    assert (size.seconds, size.scarce, size.rate) == (86, {}, pytest.approx(400, abs=1))
+
+
+def test_a_trial_with_too_few_samples_for_a_p999_names_a_length_that_suffices() -> None:
+    plan = TrialPlan(build_mix_profile("ycsb-b", 10), 200, tails=["read", "write"])
+    size = size_trial(plan, None, 2, 2)
+    assert (size.seconds, size.scarce) == (60, {"write": 216})
+    (seconds,) = re.findall(r"--seconds (\d+)", size.describe())
+    assert not size_trial(plan._replace(seconds=int(seconds)), None, 2, 2).scarce
+    only_reads = plan._replace(profile=build_mix_profile("ycsb-c", 10))
+    assert "0 writes" in size_trial(only_reads, None, 2, 2).describe()
 
 
 async def test_the_chart_plots_the_staleness_of_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -519,6 +639,7 @@ async def test_a_trial_counts_the_wait_of_a_request_that_starts_late() -> None:
     await subject.operate(PLAN.profile.action("read", 0), time.monotonic() - 5)
     choice = subject.summarize(QuorumChoice(3, 2, 2, 1.0, 1.0, (), {}), 0)
     assert choice.read_p99_ms > 4900
+    assert (choice.read_p999_ms > 4900, choice.read_samples, choice.write_samples) == (True, 1, 0)
     assert choice.describe_source() == "trial, writes modelled"
 
 
@@ -526,7 +647,9 @@ async def test_a_trial_counts_the_wait_of_a_request_that_starts_late() -> None:
 async def test_a_trial_measures_a_single_node() -> None:
     async with LocalCluster(1) as local, connect(local.seeds, timeout_ms=30_000) as db:
         plan = PLAN._replace(seconds=1)
-        advice = await recommend(db, Question("cart", survive(0, "node"), trial=plan))
+        limits = survive(0, "node")._replace(read_p999_ms=60_000)
+        advice = await recommend(db, Question("cart", limits, trial=plan))
+    assert advice.as_json()["too_few_samples"] == {"read": advice.present.as_json()["read_samples"]}
     assert advice.present.as_json()["source"] == "trial"
     assert advice.verdict == "Keep the present settings."
     assert not any("--trial" in note for note in advice.notes)
