@@ -155,6 +155,8 @@ def _list_differences(proposed: Side, other: Side) -> Iterator[tuple[bool, str]]
     elif is_never_stale(one.config) != is_never_stale(two.config):
         is_gain = is_never_stale(one.config)
         yield is_gain, f"{'no' if is_gain else 'a'} read can miss a write after a failure"
+    if two.config.sloppy and not one.config.sloppy:
+        yield False, "no fallback nodes, so a request fails if too few of its owners are up"
     lower, higher = sorted((one.staleness, two.staleness), key=lambda each: each.share)
     is_proven = higher.source != "upper bound" and lower.source != "real gets"
     # A bound may hide any smaller or larger share, so it shows a possible cost, but no gain.

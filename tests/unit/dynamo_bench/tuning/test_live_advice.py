@@ -481,6 +481,8 @@ async def test_a_limit_of_zero_selects_the_same_quorums_although_others_are_fast
     advice = await advise(live, probed=probed, requirements=never_stale)
     assert advice.proposed.candidate.config == replace(table, sloppy=False)
     assert advice.ranking.candidates[0] == advice.proposed.candidate
+    verdict = "".join(handout.render_verdict("", advice.proposed, advice.present, advice.command))
+    assert "no fallback nodes" in verdict.partition("Costs")[2]
 
 
 def build_with_slow_tail() -> LiveCluster:
