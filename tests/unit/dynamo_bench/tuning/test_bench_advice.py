@@ -225,6 +225,7 @@ def test_tune_limits_the_p999_of_a_model(
         assert any(f"{operation} p99.9" in each for each in choice["lacks"]) == is_slow
 
 
+@pytest.mark.slow
 def test_a_staleness_limit_of_zero_needs_no_age(capsys: pytest.CaptureFixture[str]) -> None:
     assert run_bench("tune", "--fit", "lnkd-ssd", "--stale", "0%", "--json") == 0
     choices = json.loads(capsys.readouterr().out)["choices"]
