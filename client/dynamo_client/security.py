@@ -334,11 +334,24 @@ class Security:
         return response.result
 
     async def _ask_any(self, kind: int, *body: object) -> PolicyResponse:
-        peer = await self._router.pick_fit()
-        if peer is None:
-            raise NO_NODE.error()
-        response: PolicyResponse = await self._ask(peer.node, kind, POLICY_RESPONSE, *body)
-        return response
+        """Ask the nodes in turn. An attempt fails only once its node can no longer start it."""
+        router, error = self._router, NO_NODE.error()
+        deadline_ms = router.calls.now_ms() + TIMEOUT_MS
+        tried: list[NodeId] = []
+        while router.calls.now_ms() < deadline_ms:
+            peer = await router.pick_fit(lambda excluded: router.pick_any([*excluded, *tried]))
+            if peer is None:
+                break
+            try:
+                response: PolicyResponse = await self._ask(peer.node, kind, POLICY_RESPONSE, *body)
+            except Unavailable as problem:
+                error = problem
+                tried.append(peer.node)
+                continue
+            if tried and response.verdict == "refused":
+                break  # perhaps only because an earlier attempt was applied
+            return response
+        raise error
 
     async def _ask(self, node: NodeId, kind: int, wanted: int, *body: object) -> Any:
         peer = self._router.peer(node)

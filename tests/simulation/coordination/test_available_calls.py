@@ -132,7 +132,6 @@ def test_the_manual_states_the_rule_and_its_exceptions():
     assert f"{HEALTHY_SHARE * 100:.0f} % of its timeout" in " ".join(rule.split())
     for entry, exception in zip(entries, EXCEPTIONS, strict=True):
         assert entry.startswith(exception.manual)
-        assert "`OutcomeUnknown`" in entry
 
 
 TIMEOUT = Failure(Code.DEADLINE_EXCEEDED, "no response")

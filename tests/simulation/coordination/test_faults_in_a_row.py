@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 from availability_simulation.calls import ask_outcome
-from availability_simulation.scenario import draw_plan
+from availability_simulation.scenario import build_simulation, draw_plan
 from simulated_loop import Simulation
 
-from dynamo_client import DeadlineExceeded, connect
+from dynamo.messages.security import POLICY_COMMAND
+from dynamo.testing.cluster.node import Process
+from dynamo_client import DeadlineExceeded, Unavailable, connect
 from dynamo_client._cluster import connections
 
 pytestmark = pytest.mark.slow
@@ -53,3 +55,34 @@ def test_an_outcome_is_unknown_unless_no_node_responds():
                 await ask_outcome(db, "lww", "k")
 
     Simulation(0, CONFIG).run(scenario)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_a_policy_change_leaves_a_node_that_dies(exists, monkeypatch):
+    """A refused retry is no success, and no definite failure either."""
+    deliver, simulation = (
+        Process.received,
+        build_simulation(0, draw_plan(0)._replace(kinds=("cluster",))),
+    )
+
+    def die_at_a_command(process, connection, messages, sent_ms):
+        if any(message[0] == POLICY_COMMAND for message in messages):
+            monkeypatch.setattr(Process, "received", deliver)
+            simulation.cluster.machines[process.name].kill()
+        else:
+            deliver(process, connection, messages, sent_ms)
+
+    async def scenario(simulation, _):
+        async with open_client(simulation) as db:
+            if exists:
+                await db.security.create_role("clerk")
+            monkeypatch.setattr(Process, "received", die_at_a_command)
+            if exists:
+                with pytest.raises(Unavailable) as raised:
+                    await db.security.create_role("clerk")
+                assert raised.value.failure.unknown
+            else:
+                await db.security.create_role("clerk")
+            assert "clerk" in (await db.security.describe())["roles"]
+
+    simulation.run(scenario)

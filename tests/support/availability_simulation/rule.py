@@ -12,7 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from dynamo.testing.cluster.store import Violation
-from dynamo_client import DynamoError, OutcomeUnknown
+from dynamo_client import DynamoError, Unavailable
 
 HEALTHY_SHARE = 0.75
 UNNOTICED_MS = 30.0
@@ -20,7 +20,7 @@ UNNOTICED_MS = 30.0
 
 
 class Limitation(NamedTuple):
-    """Calls that may raise OutcomeUnknown if a fault begins while they are in flight."""
+    """Calls that may end with an unknown outcome if a fault begins while they are in flight."""
 
     manual: str
     """How its entry begins in docs/reference/limitations.md."""
@@ -30,7 +30,8 @@ class Limitation(NamedTuple):
 EXCEPTIONS = (
     Limitation("An increment of a CRDT counter", ("crdt counter add",)),
     Limitation("Reading `old`", ("restricted old value",)),
-    Limitation("With regions", ()),  # only test_liveness.py has regions
+    Limitation("With regions", ("restricted write with regions",)),  # in test_liveness.py
+    Limitation("A command that creates or removes", ("cluster change role", "cluster change user")),
 )
 
 
@@ -75,7 +76,7 @@ class Checker:
         if outage_ms > (1 - HEALTHY_SHARE) * self._timeout_ms:
             return "no quorum"
         for each in EXCEPTIONS:
-            if failed.call in each.calls and isinstance(failed.error, OutcomeUnknown):
+            if failed.call in each.calls and _is_unknown(failed.error):
                 from_ms = failed.from_ms - UNNOTICED_MS
                 if any(from_ms <= fault.from_ms <= failed.until_ms for fault in self.faults):
                     return failed.call
@@ -103,3 +104,7 @@ class Checker:
             for one, other in combinations(self.faults, 2)
         )
         return sum(each for each in overlaps if each > 0)
+
+
+def _is_unknown(error: DynamoError) -> bool:
+    return isinstance(error, Unavailable) and error.failure.unknown
