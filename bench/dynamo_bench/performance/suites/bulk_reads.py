@@ -7,7 +7,7 @@ are the real commands, so their times include the start of a process.
 import asyncio
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Sequence
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -76,9 +76,13 @@ async def _measure_kind(
 
 
 async def _scan(db: Database, kind: str) -> int:
-    table = {"transactional": db.transactions.table, "strong": db.strong}.get(kind, db.table)
+    entries: AsyncIterable[object]
+    if kind == "transactional":
+        entries = db.transactions.table(TABLE).scan()
+    else:
+        entries = (db.strong if kind == "strong" else db.table)(TABLE).scan()
     items = 0
-    async for _ in table(TABLE).scan():
+    async for _ in entries:
         items += 1
     return items
 
