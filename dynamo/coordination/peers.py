@@ -41,8 +41,8 @@ class Peers:
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
         """The members in other regions."""
-        self.recent_senders: set[NodeId] = set()
-        """Peers heard from since the failure detector last checked."""
+        self.recent_senders: dict[NodeId, float] = {}
+        """When each peer was last heard from, since the failure detector last checked."""
         self.silent: set[NodeId] = set()
         """Usually empty; see the module docstring."""
         self.held: set[NodeId] = set()
@@ -78,7 +78,7 @@ class Peers:
 
     def record_message(self, node: NodeId, now_ms: float) -> None:
         """Record that a message arrived from the peer."""
-        self.recent_senders.add(node)
+        self.recent_senders[node] = now_ms
         if node in self._waiting_since:
             took_ms = now_ms - self._waiting_since.pop(node)
             if took_ms > SLOW_MS_MIN:

@@ -13,10 +13,10 @@ A probe of another region waits longer by the round trip, and has a budget of it
 delays a probe within this region. Relays are in the target's region if possible.
 
 Invariants: an unresponsive peer is in `silent` until it sends a message; a node never considers
-itself suspect or dead; between checks, a message costs one set insertion.
+itself suspect or dead; between checks, a message costs one dict entry. A check is left out only if
+it would neither probe nor change a verdict, and never two in a row.
 """
 
-from heapq import nsmallest
 from math import inf
 
 from dynamo.limits import Timing
@@ -89,13 +89,16 @@ class FailureDetector:
         self._relayed: dict[int, tuple[NodeId, int]] = {}
         self._last_id = first_id
         self._due_ms = self._resumed_ms = -inf
+        self._may_skip = False
+        """Whether the check at `_due_ms` can be left out."""
         self._local_budget = self._remote_budget = PROBES_BURST
         self._leaving = False
 
     def linked(self, node: NodeId, now_ms: float) -> None:
         """Count a handshake as a heartbeat, even from a peer that had left."""
         self._linked.add(node)
-        self._signals.recent_senders.add(node)
+        self._signals.recent_senders[node] = now_ms
+        self._may_skip = False
         peer = self._peers.get(node)
         if peer is not None:
             peer.linked = True
@@ -104,7 +107,8 @@ class FailureDetector:
     def lost(self, node: NodeId, now_ms: float) -> None:
         """Treat a lost link as a probe timeout."""
         self._linked.discard(node)
-        self._signals.recent_senders.discard(node)
+        self._signals.recent_senders.pop(node, None)
+        self._may_skip = False
         peer = self._peers.get(node)
         if peer is not None:
             peer.linked = False
@@ -155,6 +159,7 @@ class FailureDetector:
 
     def on_gossip(self, node: NodeId, state: MemberState, now_ms: float) -> None:
         """Apply a gossiped state. LEFT and ALIVE are trusted; SUSPECT and DEAD trigger a probe."""
+        self._may_skip = False
         if node == self._me:
             self.refute(state)
             return
@@ -202,24 +207,32 @@ class FailureDetector:
         if self._resumed_ms == now_ms:
             for peer in self._peers.values():
                 peer.discount_pause(late_ms)
-        self._due_ms = now_ms + self._check_ms
+        missed_ms, self._due_ms = self._due_ms, now_ms + self._check_ms
+        has_skipped = self._may_skip and late_ms >= self._check_ms
         effects: list[Send] = []
         idle: list[tuple[float, NodeId]] = []
         for node, peer in self._peers.items():
-            if node in self._signals.recent_senders:
-                self._mark_responsive(node, peer, now_ms)
+            if (sent_ms := self._signals.recent_senders.get(node)) is not None:
+                is_earlier = has_skipped and sent_ms <= missed_ms and self._resumed_ms != now_ms
+                self._mark_responsive(node, peer, missed_ms if is_earlier else now_ms)
             if peer.status != LEFT:
                 self._check_peer(node, peer, now_ms, idle, effects)
         self._signals.recent_senders.clear()
+        refill = PROBES_PER_CHECK * (2 if has_skipped else 1)
+        self._local_budget = min(self._local_budget + refill, PROBES_BURST)
+        self._remote_budget = min(self._remote_budget + refill, PROBES_BURST)
         if remote := self._round_trips.remote:
             distant = [each for each in idle if each[1] in remote]
             idle = [each for each in idle if each[1] not in remote]
             self._remote_budget = self._probe_idle(distant, self._remote_budget, now_ms, effects)
         self._local_budget = self._probe_idle(idle, self._local_budget, now_ms, effects)
+        self._may_skip = all(map(self._is_settled, self._peers))
         return effects
 
     def deadline(self) -> float | None:
-        return self._due_ms if len(self._states) > 1 else None
+        if len(self._states) <= 1:
+            return None
+        return self._due_ms + self._check_ms if self._may_skip else self._due_ms
 
     def find_resumed_ms(self, now_ms: float) -> float:
         """Return when this node's last pause ended, even if no check has run since."""
@@ -267,13 +280,21 @@ class FailureDetector:
     def _probe_idle(
         self, idle: list[tuple[float, NodeId]], budget: int, now_ms: float, effects: list[Send]
     ) -> int:
-        """Refill a budget, spend it on the peers that are idle longest, and return the rest."""
-        budget = min(budget + PROBES_PER_CHECK, PROBES_BURST)
-        for _, node in nsmallest(budget, idle):
+        """Spend a budget on the peers that are idle longest, and return the rest."""
+        for _, node in sorted(idle)[:budget]:
             budget -= 1
             self._peers[node].awaited_ms = now_ms
             self._probe(node, self._peers[node], now_ms, effects)
         return budget
+
+    def _is_settled(self, node: NodeId) -> bool:
+        """Return whether the next check would leave this peer alone, even if it stays silent."""
+        peer = self._peers[node]
+        if not peer.reached or peer.status != ALIVE or self._states.of(node).status != ALIVE:
+            return False
+        if peer.awaited_ms is None:
+            return self._due_ms - peer.heard_ms < self._interval_ms
+        return self._due_ms - peer.awaited_ms <= self._compute_timeout_ms(node, peer)
 
     def _compute_timeout_ms(self, node: NodeId, peer: PeerHealth) -> float:
         return peer.timeout.ms() + self._round_trips.to_node_ms(node)

@@ -7,6 +7,7 @@ nodes converge even after lost updates. Nodes that agree exchange about thirty b
 """
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 from dynamo.membership.swim.member_state import MemberState, MemberStates
@@ -39,7 +40,7 @@ class Gossip:
     ) -> None:
         self._states, self._rng = states, rng
         self._interval_ms = interval_ms
-        self._due_ms = 0.0
+        self._due_ms = -inf
         self._differs = False
         self._cursor = 0
         self._pushed: dict[NodeId, float] = {}
@@ -51,7 +52,8 @@ class Gossip:
         """Push to one random peer if the interval has passed."""
         if now_ms < self._due_ms:
             return []
-        self._due_ms = now_ms + self._interval_ms
+        on_time_ms = self._due_ms + self._interval_ms  # keeps the rate if the calls are late
+        self._due_ms = on_time_ms if on_time_ms > now_ms else now_ms + self._interval_ms
         if not peers:
             return []
         return [self._push(self._rng.one_of(peers), now_ms)]
@@ -97,9 +99,6 @@ class Gossip:
 
     def lost(self, node: NodeId) -> None:
         self._pushed.pop(node, None)
-
-    def deadline(self) -> float | None:
-        return self._due_ms if len(self._states) > 1 else None
 
     def retransmit_limit(self) -> int:
         return RETRANSMIT_MULTIPLIER * len(self._states).bit_length()

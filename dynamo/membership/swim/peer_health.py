@@ -13,10 +13,10 @@ trusts the peer sooner."""
 
 
 class PeerSignals(NamedTuple):
-    """Sets that both the detector and the coordinators read and update."""
+    """What both the detector and the coordinators read and update."""
 
-    recent_senders: set[NodeId]
-    """Peers that have sent a message since the last check."""
+    recent_senders: dict[NodeId, float]
+    """The time of each peer's latest message since the last check."""
     silent: set[NodeId]
     """Peers with an overdue response. Any message removes a peer at once."""
     held: set[NodeId]

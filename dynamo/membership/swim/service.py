@@ -137,10 +137,9 @@ class SwimService(Component):
         self._gossip.ring_changed(ring_epoch)
 
     def deadline(self) -> float | None:
-        check_ms, gossip_ms = self._detector.deadline(), self._gossip.deadline()
-        if check_ms is None or gossip_ms is None:
-            return None
-        return self._now_ms if self._leaving else min(check_ms, gossip_ms)
+        """Gossip has no wake-up of its own, and is sent with the next check."""
+        check_ms = self._detector.deadline()
+        return self._now_ms if self._leaving and check_ms is not None else check_ms
 
     def validate(self) -> None:
         self._detector.validate()
@@ -148,6 +147,10 @@ class SwimService(Component):
 
     def views(self) -> dict[NodeId, PeerView]:
         return self._detector.views()
+
+    def list_reachable(self) -> list[NodeId]:
+        """Return the linked, responsive peers."""
+        return self._detector.reachable()
 
     def find_resumed_ms(self, now_ms: float) -> float:
         return self._detector.find_resumed_ms(now_ms)

@@ -24,7 +24,7 @@ RESEND_MS = 200.0
 class SwimNode:
     def __init__(self, name: NodeId, members: list[NodeId], timing: Timing, start: int) -> None:
         self.name = name
-        self.signs = PeerSignals(set(), set(), set())
+        self.signs = PeerSignals({}, set(), set())
         self.metrics = Metrics()
         self.up: set[NodeId] = set()
         seed = int.from_bytes(name.encode(), "big") << 20 | start << 12
@@ -171,7 +171,7 @@ class SwimCluster:
     def _arrive(self, source: NodeId, node: SwimNode, message: Any) -> None:
         if source not in node.up:
             return
-        node.signs.recent_senders.add(source)
+        node.signs.recent_senders[source] = self.now_ms
         node.signs.silent.discard(source)
         handler = node.handlers[type(message)]
         self._perform(node, handler(source, message, Instant(self.now_ms, 0)))

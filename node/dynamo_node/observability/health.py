@@ -23,8 +23,8 @@ class QuorumCheck:
     def has_quorum(self) -> bool:
         """Return the result for the current epoch and the peers that respond."""
         kernel = self._node.kernel
-        state, views = kernel.state, kernel.swim.views()
-        up = {state.me, *(peer for peer in state.peers.up if peer in views and views[peer].reached)}
+        state = kernel.state
+        up = {state.me, *state.peers.up.intersection(kernel.swim.list_reachable())}
         if self._checked != (state.epoch, up):
             self._checked = state.epoch, up
             self._has_quorum = up.issuperset(state.rings.members) or any(

@@ -106,9 +106,9 @@ def test_clean_shutdown_marks_a_node_left_until_it_restarts() -> None:
         cluster,
         """
         10000 n4 leaves
-        10000 n2: n4 is left
-        10000 n3: n4 is left
         10000 n1: n4 is left
+        10000 n3: n4 is left
+        10000 n2: n4 is left
         12001 n4 starts
         12001 n1: n4 is alive
         12001 n2: n4 is alive
@@ -131,14 +131,14 @@ def test_flapping_node_waits_longer_each_time() -> None:
         cluster,
         """
         10000 n3 is stopped
-        10562 n2: n3 is suspect
+        10512 n2: n3 is suspect
         10584 n1: n3 is suspect
         11500 n3 resumes
         11512 n2: n3 is alive
         11534 n1: n3 is alive
         13000 n3 is stopped
-        14034 n1: n3 is suspect
-        14312 n2: n3 is suspect
+        14084 n1: n3 is suspect
+        14162 n2: n3 is suspect
         14500 n3 resumes
         14512 n2: n3 is alive
         14534 n1: n3 is alive

@@ -60,7 +60,7 @@ def test_a_silent_peer_is_ranked_last_until_it_responds() -> None:
     assert peers.by_preference(ALL, 0.0) == [N1, N3, N2], "a flapping peer stays suspect"
     assert peers.is_suspect(N2, 0.0)
     assert not peers.is_overdue(N2, 0.0), "but it answers"
-    assert peers.recent_senders >= {N1, N2}
+    assert peers.recent_senders.keys() >= {N1, N2}
 
 
 def test_the_hedge_delay_tracks_p95_within_its_bounds() -> None:

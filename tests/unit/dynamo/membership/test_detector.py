@@ -1,5 +1,9 @@
 """Probing, suspicion, refutation and flap damping in the failure detector."""
 
+from random import Random
+
+import pytest
+
 from dynamo.limits import Timing
 from dynamo.membership.swim.detector import (
     PROBES_BURST,
@@ -48,7 +52,7 @@ class DetectorHarness:
 
     def __init__(self, quiet: NodeId = N2) -> None:
         self.states = MemberStates([N1, *PEERS])
-        self.signals = PeerSignals(set(), set(), set())
+        self.signals = PeerSignals({}, set(), set())
         self.metrics = Metrics()
         self.detector = FailureDetector(
             N1, self.states, self.signals, TIMING, SeededRng(1), self.metrics, 100
@@ -73,7 +77,7 @@ class DetectorHarness:
         return sent
 
     def receive_from(self, peer: NodeId) -> None:
-        self.signals.recent_senders.add(peer)
+        self.signals.recent_senders[peer] = self.now_ms
         self.signals.silent.discard(peer)
 
     def answer(self, probe: Send) -> None:
@@ -191,7 +195,7 @@ def test_probe_response_refutes_suspicion() -> None:
     assert probe.status == SUSPECT
     subject_states = MemberStates([N1, N2])
     metrics = Metrics()
-    signals = PeerSignals(set(), set(), set())
+    signals = PeerSignals({}, set(), set())
     subject = FailureDetector(N2, subject_states, signals, TIMING, SeededRng(2), metrics)
     (answer,) = subject.on_probe(N1, probe)
     assert metrics.refutations == 1
@@ -388,7 +392,7 @@ def test_flapping_peer_is_held_with_bounded_backoff() -> None:
 
 
 def test_single_node_has_no_deadline() -> None:
-    states, signals = MemberStates([N1]), PeerSignals(set(), set(), set())
+    states, signals = MemberStates([N1]), PeerSignals({}, set(), set())
     alone = FailureDetector(N1, states, signals, TIMING, SeededRng(1), Metrics())
     assert alone.deadline() is None
     assert alone.advance(5.0) == []
@@ -414,7 +418,7 @@ def test_large_cluster_probes_longest_idle_first() -> None:
     detector = FailureDetector(
         N1,
         MemberStates([N1, *peers]),
-        PeerSignals(set(), set(), set()),
+        PeerSignals({}, set(), set()),
         TIMING,
         SeededRng(1),
         Metrics(),
@@ -429,3 +433,35 @@ def test_large_cluster_probes_longest_idle_first() -> None:
         assert len(probes) == (PROBES_BURST, PROBES_PER_CHECK, PROBES_PER_CHECK, 0)[check]
         targets += [NodeId(str(probe.to)) for probe in probes]
     assert targets == peers
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_skipped_checks_change_no_probe_and_no_verdict(seed: int) -> None:
+    """One detector runs every check, and the other only at its deadlines."""
+    eager, lazy, random = DetectorHarness(), DetectorHarness(), Random(seed)
+    for step in range(2000):
+        if step % 250 == 0:
+            chances = {peer: random.choice([0, 0.02, 0.1, 0.1, 0.5, 0.5]) for peer in PEERS}
+        senders = [peer for peer in PEERS if random.random() < chances[peer]]
+        for node in eager, lazy:
+            node.now_ms += CHECK_MS / 4
+            for peer in senders:
+                node.receive_from(peer)
+        is_due = lazy.detector.deadline() <= lazy.now_ms
+        sent = lazy.detector.advance(lazy.now_ms) if is_due else []
+        assert sent == eager.detector.advance(eager.now_ms)
+        assert lazy.detector.views() == eager.detector.views()
+
+
+def test_every_other_check_of_responsive_peers_is_skipped() -> None:
+    node, checks = DetectorHarness(), 0
+    until_ms = node.now_ms + 100 * CHECK_MS
+    while node.now_ms < until_ms:
+        node.now_ms = node.detector.deadline()
+        for peer in PEERS:
+            node.receive_from(peer)
+        node.detector.advance(node.now_ms)
+        checks += 1
+    assert checks == 50
+    node.detector.lost(N2, node.now_ms)
+    assert node.detector.deadline() == node.now_ms + CHECK_MS

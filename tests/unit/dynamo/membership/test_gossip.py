@@ -34,11 +34,15 @@ def pull(gossip: Gossip, source: NodeId, message: GossipPush) -> GossipPull:
 
 def test_one_push_per_interval() -> None:
     _, gossip = member(N1, N2, N3)
-    assert gossip.deadline() == 0.0
     assert len(gossip.advance(10.0, [N2, N3])) == 1
     assert gossip.advance(100.0, [N2, N3]) == []
-    assert gossip.deadline() == 110.0
     assert gossip.advance(110.0, []) == [], "nobody is there to talk to"
+
+
+def test_late_calls_keep_the_rate_of_pushes() -> None:
+    _, gossip = member(N1, N2, N3)
+    pushes = [push for now_ms in range(0, 10_000, 40) for push in gossip.advance(now_ms, [N2])]
+    assert len(pushes) == 100
 
 
 def test_retransmit_limit_shrinks_with_the_cluster() -> None:

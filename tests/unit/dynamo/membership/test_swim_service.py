@@ -22,7 +22,7 @@ UP = {N2, N3}
 
 
 def swim(clock: ClusterTime | None = None) -> SwimService:
-    signals = PeerSignals(set(), set(), set())
+    signals = PeerSignals({}, set(), set())
     return SwimService(N1, [N1, N2, N3], 1, 1, 5, signals, PRESETS["lan"], Metrics(), clock)
 
 
@@ -92,7 +92,7 @@ def test_a_peer_that_is_behind_gets_one_clock_request_at_a_time() -> None:
 
 
 def test_single_node_is_idle() -> None:
-    signals = PeerSignals(set(), set(), set())
+    signals = PeerSignals({}, set(), set())
     alone = SwimService(N1, [N1], 1, 1, 5, signals, PRESETS["lan"], Metrics())
     assert alone.deadline() is None
     assert alone.advance(set(), 1.0) == []
