@@ -41,6 +41,20 @@ def test_every_case_has_its_ratios(
     assert [set(each) for each in ratios.values()] == [figures] * cases
 
 
+def test_a_light_load_is_compared(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(Path(__file__).parents[2])
+    with pytest.raises(SystemExit) as caught:
+        main(["compare", "--light", "--release", RELEASE, "--rounds=1", "--seconds=0.5", "--json"])
+    output = capsys.readouterr()
+    assert caught.value.code == 0, output.err
+    rows = json.loads(output.out)["light_load"]
+    assert list(rows) == ["500 requests a second", "idle"]
+    for row in rows.values():
+        assert row["ratio"] == pytest.approx(row["cores"] / row["release_cores"])
+
+
 @pytest.mark.parametrize("release", RELEASES)
 async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Path) -> None:
     python = build_python_command(extract_release(release, tmp_path, Path(__file__).parents[2]))

@@ -56,6 +56,7 @@ from dynamo_bench.performance.suites import (
     bulk_jobs,
     catch_up,
     contention,
+    light_load,
     paced_jobs,
     release_load,
     scale,
@@ -320,13 +321,26 @@ def compare(
     directory: Directory = None,
     as_json: Json = False,
     release: Release = None,
+    light: Annotated[
+        bool,
+        typer.Option(
+            "--light",
+            help="With --release, compare the CPU time of four nodes at 500 requests a second and "
+            "idle.",
+        ),
+    ] = False,
 ) -> None:
     """Compare a fresh cluster with the minimal baseline store.
 
     With --release, compare its puts and gets with that release's instead.
     """
+    if light and not release:
+        raise typer.BadParameter("needs --release", param_hint="--light")
     if release:
         refuse_options(context, ("settle", "keys", "history_file"), "does not apply to --release")
+        if light:
+            _compare_light_load(release, rounds, seconds, value_bytes, directory, as_json)
+            return
         cases = release_load.CASES
         _compare_with_release(release, cases, rounds, seconds, value_bytes, directory, as_json)
         return
@@ -660,6 +674,23 @@ def _compare_with_release(
     }
     document = {"release": release, "release_ratios": ratios}
     output.show_result(as_json, document, build_release_table(release, ratios))
+
+
+def _compare_light_load(
+    release: str,
+    rounds: int,
+    seconds: float,
+    value_bytes: int,
+    directory: Path | None,
+    as_json: bool,
+) -> None:
+    module, cases, create = light_load.MODULE, [*light_load.RATES], light_load.create_cluster
+    costs = uvloop.run(
+        measure_versions(module, cases, release, rounds, seconds, value_bytes, directory, create)
+    )
+    rows = {case: light_load.summarize(costs[case, THIS], costs[case, RELEASE]) for case in cases}
+    document = {"release": release, "light_load": rows}
+    output.show_result(as_json, document, light_load.build_table(release, rows))
 
 
 def _compare_sizes(

@@ -45,11 +45,15 @@ class Cluster:
         dynamodb_port: int | None = None,
         python: Sequence[str] = PYTHON,
         node_limits: dict[str, int] | None = None,
+        preset: str | None = None,
     ) -> None:
-        """With `authorizes`, the nodes require TLS and authorization. `python` runs them."""
+        """With `authorizes`, the nodes require TLS and authorization. `python` runs them.
+
+        `preset` replaces the timing preset of `up`.
+        """
         self._parent, self._authorizes, self._nodes = directory, authorizes, nodes
         self._dynamodb_port, self._python = dynamodb_port, python
-        self._node_limits = node_limits or {}
+        self._node_limits, self._preset = node_limits or {}, preset
         self._process: ChildProcess | None = None
         self._details: dict[str, Any] = {}
         self._has_killed = False
@@ -137,12 +141,14 @@ class Cluster:
 
     def _cluster_options(self) -> list[str]:
         options = ["--nodes", str(self._nodes), "--port", str(self._port)]
-        if not (self._authorizes or self._node_limits):
+        if not (self._authorizes or self._node_limits or self._preset):
             return options
         file = self._path / "cluster.yml"
         file.write_text(run_node_command("up", "--print-config", *options), "utf-8")
         config: Any = read_yaml(file)
         config["defaults"]["node"]["limits"] = self._node_limits
+        if self._preset:
+            config["timing"] = {"preset": self._preset}
         if self._authorizes:
             # `up --secure` would also encrypt the data. `up` fills this directory by itself.
             tls = {"directory": str(self.certificates)}

@@ -3,7 +3,7 @@
 import os
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from itertools import product
 from pathlib import Path
@@ -65,6 +65,7 @@ async def measure_versions(
     seconds: float,
     value_bytes: int,
     directory: Path | None,
+    create_cluster: Callable[..., Cluster] = Cluster,
 ) -> dict[tuple[str, str], list[Reply]]:
     """Give this code, and a release if named, a cluster and a client process that runs `module`.
 
@@ -76,7 +77,7 @@ async def measure_versions(
             versions[RELEASE] = stack.enter_context(open_release(release, directory))
         clients: dict[str, ClientProcesses] = {}
         for version, python in versions.items():
-            cluster = await stack.enter_async_context(Cluster(directory, python=python))
+            cluster = await stack.enter_async_context(create_cluster(directory, python=python))
             spec = {"seeds": cluster.seeds, "pids": cluster.pids, "value_bytes": value_bytes}
             client = ClientProcesses(module, spec, 1, cluster.data.parent, python)
             clients[version] = await stack.enter_async_context(client)

@@ -64,6 +64,7 @@ def test_every_command_has_help(
         ("peers", "--only", "redis,mysql"),
         ("peers", "--library", "--only", "redis"),
         ("compare", "--release", "HEAD", "--history", "file"),
+        ("compare", "--light"),
         ("history", "no such file"),
         ("compare", "--keys", "1000000", "--history", "file"),
         ("predict", "--fit", "wan", "--seeds", "127.0.0.1:1"),
