@@ -356,6 +356,11 @@ class Kernel:
             **self._scheduler.status(self._now.monotonic_ms),
         }
 
+    def measure_lags(self) -> dict[str, Any]:
+        """Return a part of `status` that includes `disk` and the lags of the background jobs."""
+        lags = self._scheduler.measure_lags(self._now.monotonic_ms)
+        return {"disk": self.state.store.disk_status(), **lags}
+
     def _get_now(self) -> Instant:
         return self._now
 

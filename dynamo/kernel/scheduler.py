@@ -51,6 +51,7 @@ class Scheduler(Component):
         """Only of the components that have one."""
         self._stale = dict.fromkeys(self._timed)
         """Components whose cached deadline may be out of date."""
+        self._lagging: list[Component] | None = None
         self._earliest_ms = inf
         self._polled_ms = -POLL_INTERVAL_MS
         self.dirty = True
@@ -60,9 +61,7 @@ class Scheduler(Component):
     def wake(self, component: ComponentT) -> ComponentT:
         """Invalidate the cached deadline of a component that is about to be called; return it."""
         self._stale[component] = None
-        self._alarm.is_outdated = True
-        if not component.is_self_contained:
-            self.dirty = True
+        self.dirty = self._alarm.is_outdated = True
         return component
 
     def run_step(
@@ -109,7 +108,9 @@ class Scheduler(Component):
         if self._refresh() <= now_ms:
             due = [each for each, due_ms in self._deadlines.items() if due_ms <= now_ms]
             for component in sorted(due, key=self._timed.index):
-                decisions += _advance_if_due(self.wake(component), up, now_ms)
+                self._stale[component] = None
+                self.dirty = self.dirty or not component.is_self_contained
+                decisions += _advance_if_due(component, up, now_ms)
             self._poll_if_due(now_ms)  # spares an idle node a second Tick
         return decisions
 
@@ -152,6 +153,16 @@ class Scheduler(Component):
             assert not duplicates, f"duplicate status keys: {duplicates}"
             merged |= entries
         return merged
+
+    def measure_lags(self, now_ms: float) -> dict[str, Any]:
+        """Return the status of only the components that report a lag, which is far cheaper."""
+        if self._lagging is None:
+            self._lagging = [
+                each
+                for each in self.components
+                if any(key.endswith("_lag_ms") for key in each.status(now_ms))
+            ]
+        return {key: value for each in self._lagging for key, value in each.status(now_ms).items()}
 
     def _poll_if_due(self, now_ms: float) -> None:
         if now_ms >= self._polled_ms + (POLL_INTERVAL_MS if self.dirty else IDLE_POLL_INTERVAL_MS):

@@ -34,7 +34,7 @@ KIND_GOODBYE: Final = 0
 KIND_PING: Final = 1
 KIND_PONG: Final = 2
 KIND_QUICKEST: Final = 3
-"""Sent between nodes at each ping interval, with `TransitTimes.quickest_us`."""
+"""Sent between nodes at a ping interval in which `TransitTimes.quickest_us` has changed."""
 KIND_TIME: Final = 4
 """Protocol 13. Without a field it subscribes to the peer's time; with one it reports that in ms."""
 TIME_CHECK_S: Final = 0.01
@@ -91,6 +91,7 @@ class Link(Sender):
         "_my_hello",
         "_registry",
         "_reported_ms",
+        "_reported_quickest_us",
         "_requests_at_beat",
         "_sent_at_beat",
         "_silent_ms",
@@ -129,6 +130,7 @@ class Link(Sender):
         self._time_checked_s = 0.0
         self._reported_ms: int | None = None
         """The time that the peer was last sent; None unless it has subscribed."""
+        self._reported_quickest_us: int | None = None
         self.age_ms = 0
         """The queueing delay of the messages being delivered."""
         self.journeys: Histogram | None = None
@@ -219,10 +221,9 @@ class Link(Sender):
         if self.is_client and self._is_idle(elapsed_ms):
             self.close(f"no request within {self._limits.client_idle_timeout_ms} ms")
             return
-        if (
-            self.journeys is not None
-            and (quickest_us := self._transit_times.quickest_us) is not None
-        ):
+        quickest_us = self._transit_times.quickest_us
+        if self.journeys is not None and quickest_us != self._reported_quickest_us:
+            self._reported_quickest_us = quickest_us
             self.send((KIND_QUICKEST, quickest_us))
         is_draining = self.is_client and self._is_draining()
         if is_draining or self.bytes_in != self._bytes_in_at_beat:

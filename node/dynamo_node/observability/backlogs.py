@@ -64,7 +64,7 @@ class BacklogHistory:
         earlier = samples[-TREND_SAMPLES:][0].lags_s if samples else {}
         jobs = {
             name: JobLag(lag_s, is_growing=lag_s > earlier.get(name, lag_s))
-            for name, lag_s in read_lags_s(self._node, self._node.kernel.status()).items()
+            for name, lag_s in read_lags_s(self._node, self._node.kernel.measure_lags()).items()
         }
         if len(samples) < SAMPLES_MIN:
             return Backlogs(jobs, device=self._device)
@@ -76,7 +76,7 @@ class BacklogHistory:
         self._timer = self._loop.call_later(INTERVAL_S, self._sample)
         node = self._node
         with suppress(StorageFailed):  # the storage driver reports it
-            status = node.kernel.status()
+            status = node.kernel.measure_lags()
             # The table grows only at checkpoints, which can be further apart than all samples.
             size = status["disk"].get("used_bytes", 0) + node.engine.figures().memory_bytes
             self._samples.append(_Sample(self._loop.time(), size, read_lags_s(node, status)))

@@ -8,6 +8,7 @@ DIR/rewrit*            a copy of one without the tables that have left the regio
 DIR/reinstate.json     the registers that the running node has yet to return (`plan`)
 """
 
+import os
 import re
 from pathlib import Path
 
@@ -60,7 +61,7 @@ def move_aside(root: Path, reason: str) -> None:
 
 def list_stores(root: Path, *, include_recovered: bool = False) -> list[Path]:
     """Return the quarantined stores, most recent first."""
-    stores = [path for path in root.glob("*-*") if _STORE_NAME.fullmatch(path.name)]
+    stores = [root / name for name in _list_names(root) if _STORE_NAME.fullmatch(name)]
     selected = [store for store in stores if include_recovered or not is_recovered(store)]
     return sorted(selected, key=_number, reverse=True)
 
@@ -73,7 +74,15 @@ def is_store(path: Path) -> bool:
 def list_unchecked(root: Path) -> list[Path]:
     """Return the stores that only an operator or the next start will touch again."""
     recovered = filter(is_recovered, list_stores(root, include_recovered=True))
-    return [*recovered, *root.glob(_STAGING)]
+    return [*recovered, *[root / name for name in _list_names(root) if name == _STAGING]]
+
+
+def _list_names(root: Path) -> list[str]:
+    """The disk probe lists the stores every second, so this avoids the cost of `Path.glob`."""
+    try:
+        return os.listdir(root)
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return []
 
 
 def is_recovered(store: Path) -> bool:

@@ -66,6 +66,7 @@ class LossMeter:
         self.shares = {node: self._compute_share(node) for node in sent} if is_counted else None
 
     def _compute_share(self, node: str) -> float:
-        lost = sum(each[node] for _, each in self._samples)
-        sent = sum(each[node] for each, _ in self._samples)
-        return lost / max(sent, lost) if lost >= LOST_MIN else 0.0
+        lost = sum([each.get(node, 0) for _, each in self._samples])
+        if lost < LOST_MIN:
+            return 0.0
+        return lost / max(sum(each[node] for each, _ in self._samples), lost)

@@ -6,12 +6,13 @@ a busy machine or process does not explain it. A cgroup reports its throttling i
 """
 
 from collections import deque
+from contextlib import closing
 from pathlib import Path
-from threading import Event, Thread, get_native_id
+from threading import Lock, Thread, get_native_id
 from typing import NamedTuple, Self
 
 from dynamo.toolkit.process import real_time as time
-from dynamo_node.observability.vitals.scheduling import ThrottleCounter, read_queued_s
+from dynamo_node.observability.vitals.scheduling import QueueCounter, ThrottleCounter
 
 TICK_S = 0.05
 PAUSE_S_MIN = 0.015
@@ -53,6 +54,8 @@ class _Window:
 
     def record(self, paused_s: float, now_s: float) -> None:
         pauses = self._pauses
+        if not (paused_s or pauses):
+            return
         if paused_s:
             pauses.append((now_s, min(paused_s, PAUSE_S_MAX)))
         while pauses and pauses[0][0] < now_s - WINDOW_S:
@@ -66,15 +69,17 @@ class PauseMeter:
     def __init__(self, root: Path = Path("/")) -> None:
         self._late, self._throttled = _Window(), _Window()
         self._cgroups, self._loop_id = ThrottleCounter(root), get_native_id()
-        self._stopping = Event()
+        self._running = Lock()
+        """Held within the context. Waiting for it costs far less than for an `Event`."""
         self._thread = Thread(target=self._run, name="pause meter", daemon=True)
 
     def __enter__(self) -> Self:
+        self._running.acquire()
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stopping.set()
+        self._running.release()
         self._thread.join()
 
     @property
@@ -88,17 +93,18 @@ class PauseMeter:
         return self._throttled.share
 
     def _run(self) -> None:
-        before = self._read_clocks()
-        counted_s = before.now_s
-        while not self._stopping.wait(TICK_S):
-            after = self._read_clocks()
-            self._late.record(measure_pause_s(before, after), after.now_s)
-            before = after
-            if (elapsed_s := after.now_s - counted_s) >= CGROUP_INTERVAL_S:
-                counted_s = after.now_s
-                self._throttled.record(self._cgroups.take_throttled_s(elapsed_s), counted_s)
+        with closing(QueueCounter((get_native_id(), self._loop_id))) as queued:
+            before = _read_clocks(queued)
+            counted_s = before.now_s
+            while not self._running.acquire(timeout=TICK_S):
+                after = _read_clocks(queued)
+                self._late.record(measure_pause_s(before, after), after.now_s)
+                before = after
+                if (elapsed_s := after.now_s - counted_s) >= CGROUP_INTERVAL_S:
+                    counted_s = after.now_s
+                    self._throttled.record(self._cgroups.take_throttled_s(elapsed_s), counted_s)
 
-    def _read_clocks(self) -> Wakeup:
-        own_s, loop_s = read_queued_s(get_native_id()), read_queued_s(self._loop_id)
-        queued_s = None if own_s is None or loop_s is None else own_s + loop_s
-        return Wakeup(time.monotonic(), time.process_time(), queued_s)
+
+def _read_clocks(queued: QueueCounter) -> Wakeup:
+    queued_s = queued.read_queued_s()
+    return Wakeup(time.monotonic(), time.process_time(), queued_s)

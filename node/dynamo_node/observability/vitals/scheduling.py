@@ -1,19 +1,40 @@
 """Reads what Linux counts about this process's waits for a CPU."""
 
+import os
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from dynamo.toolkit.process.workers.cores import list_cgroups
 
 
-def read_queued_s(thread_id: int) -> float | None:
-    """Return for how long a thread has been runnable without running; None if that is unknown."""
-    try:
-        with open(f"/proc/self/task/{thread_id}/schedstat", "rb", buffering=0) as file:
-            _, queued_ns, slices = map(int, file.read(128).split())
-    except (OSError, ValueError):
-        return None
-    return queued_ns / 1e9 if slices else None
+class QueueCounter:
+    """Follows how long some threads of this process have been runnable without running."""
+
+    def __init__(self, thread_ids: Iterable[int]) -> None:
+        self._files: list[int] = []
+        try:
+            for id in thread_ids:
+                self._files.append(os.open(f"/proc/self/task/{id}/schedstat", os.O_RDONLY))
+        except OSError:
+            self.close()
+
+    def read_queued_s(self) -> float | None:
+        """Return the sum for all threads; None if that is unknown."""
+        total_ns = 0
+        for file in self._files:
+            try:
+                _, queued_ns, slices = os.pread(file, 128, 0).split()
+                total_ns += int(queued_ns)
+            except (OSError, ValueError):
+                return None
+            if slices == b"0":
+                return None
+        return total_ns / 1e9 if self._files else None
+
+    def close(self) -> None:
+        while self._files:
+            os.close(self._files.pop())
 
 
 class ThrottleCounter:

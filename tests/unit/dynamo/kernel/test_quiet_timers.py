@@ -106,3 +106,11 @@ def test_an_early_timer_outdates_the_wakeup(cluster):
     cluster.feed_message("n1", Get(GET, cluster.next_id(), 0, 0, CART, b"first", b"", 0))
     assert kernel.state.alarm.is_outdated
     assert kernel.deadline() < before_ms, "the hedge is due first"
+
+
+def test_the_lags_are_those_of_the_status(cluster):
+    kernel = cluster.cores["n1"].kernel
+    lags = {key: value for key, value in kernel.status().items() if key.endswith("_lag_ms")}
+    assert lags
+    assert lags.items() <= kernel.measure_lags().items()
+    assert "copies" not in kernel.measure_lags(), "that entry visits every partition"

@@ -494,6 +494,21 @@ async def test_members_measure_transit_times(side: Make) -> None:
         assert not link.journeys.counts[2], "a loopback frame takes under 2 s"
 
 
+async def test_an_unchanged_transit_time_is_reported_once(side: Make) -> None:
+    limits = LinkLimits(ping_interval_ms=60_000, idle_timeout_ms=120_000)
+    one, other = await side(NODE, limits), await side(NODE._replace(name="n2"), limits)
+    dialed = await one.links.dial("127.0.0.1", await other.links.listen())
+    accepted = await other.opened.get()
+    accepted.journeys = Histogram((0.0, 2000.0))
+    dialed.send((10,))
+    await other.received.get()
+    for _ in range(3):
+        accepted.bytes_in += 1  # a silent peer would be pinged
+        accepted.beat(1)
+    accepted.send_now((10,))
+    assert accepted.messages_out == 2
+
+
 async def test_delayed_frames_are_delivered_with_their_own_ages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
