@@ -25,12 +25,20 @@ class Limitation(NamedTuple):
     manual: str
     """How its entry begins in docs/reference/limitations.md."""
     calls: tuple[str, ...]
+    needs_regions: bool = False
 
 
+RESTRICTED_WRITES = tuple(
+    f"restricted {verb}"
+    for verb in (
+        *("put", "update", "compare and set", "delete", "transact", "write"),
+        *("batch put", "batch delete", "batch writer"),
+    )
+)
 EXCEPTIONS = (
     Limitation("An increment of a CRDT counter", ("crdt counter add",)),
     Limitation("Reading `old`", ("restricted old value",)),
-    Limitation("With regions", ("restricted write with regions",)),  # in test_liveness.py
+    Limitation("With regions", RESTRICTED_WRITES, needs_regions=True),
     Limitation("A command that creates or removes", ("cluster change role", "cluster change user")),
 )
 
@@ -64,8 +72,9 @@ class Unavailability(Violation):
 
 
 class Checker:
-    def __init__(self, timeout_ms: float) -> None:
+    def __init__(self, timeout_ms: float, has_regions: bool = False) -> None:
         self._timeout_ms = timeout_ms
+        self._exceptions = [each for each in EXCEPTIONS if has_regions or not each.needs_regions]
         self.faults: list[Fault] = []
         self.failed: list[FailedCall] = []
 
@@ -75,7 +84,7 @@ class Checker:
         outage_ms = self._measure_outage_ms(failed.from_ms, until_ms)
         if outage_ms > (1 - HEALTHY_SHARE) * self._timeout_ms:
             return "no quorum"
-        for each in EXCEPTIONS:
+        for each in self._exceptions:
             if failed.call in each.calls and _is_unknown(failed.error):
                 from_ms = failed.from_ms - UNNOTICED_MS
                 if any(from_ms <= fault.from_ms <= failed.until_ms for fault in self.faults):

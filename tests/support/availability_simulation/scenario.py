@@ -12,6 +12,7 @@ from random import Random
 from typing import NamedTuple
 
 from simulated_loop import Simulation, fail_on_logged_errors
+from simulated_regions import RegionSimulation
 from simulated_service import NodeService
 
 from availability_simulation.calls import KINDS, build_calls, list_tables, store_items
@@ -27,7 +28,8 @@ from dynamo_client import Database, connect
 
 STEPS = 6
 COMMON_KINDS = (*2 * ("siblings", "lww", "crdt", "strong"), "mapping", "transactional")
-EMPTY_BUDGET_SHARE = 0.25
+EMPTY_BUDGET_SHARE, REGIONS_SHARE = 0.25, 0.1
+MAJORITY = (("eu", 3), ("us", 2))
 GAPS_MS = (0, 30, 300, 1200)
 LEADS_MS = (0, 1, 3, 20, 40)
 SECOND_PAUSES_MS = (0, 0, 0, 0, 0, 60, 150, 500)
@@ -67,9 +69,10 @@ class Plan(NamedTuple):
     steps: tuple[Step, ...]
 
     def describe(self) -> str:
+        regions = " in two regions" if self.cluster.regions else ""
         quorums = "sloppy" if self.cluster.tables[0].sloppy else "strict"
         return (
-            f"{self.cluster.nodes} nodes, {quorums}, {self.reads} reads, "
+            f"{self.cluster.nodes} nodes{regions}, {quorums}, {self.reads} reads, "
             f"timeout {self.timeout_ms} ms, {' and '.join(self.kinds)}; "
             + "; ".join(step.describe() for step in self.steps)
         )
@@ -105,11 +108,19 @@ def draw_plan(seed: int) -> Plan:
         options=STORE,
     )
     reads = rng.choice(("client", "client", "server"))
-    return Plan(cluster, (*kinds,), rng.choice((1000, 1000, 3000)), reads, (*steps,))
+    plan = Plan(cluster, (*kinds,), rng.choice((1000, 1000, 3000)), reads, (*steps,))
+    return _add_region(plan) if Random(f"{seed} regions").random() < REGIONS_SHARE else plan
+
+
+def _add_region(plan: Plan) -> Plan:
+    """The strong tables become global. Only the clients' region has faults."""
+    tables = [replace(it, regions=MAJORITY) if it.is_strong else it for it in plan.cluster.tables]
+    cluster = plan.cluster._replace(nodes=6, regions=("eu", "us"), partitions=16, tables=(*tables,))
+    return plan._replace(cluster=cluster, timeout_ms=3000)
 
 
 def build_simulation(seed: int, plan: Plan) -> Simulation:
-    simulation = Simulation(seed, plan.cluster)
+    simulation = (RegionSimulation if plan.cluster.regions else Simulation)(seed, plan.cluster)
     simulation.reads_together = True
     if "cluster" in plan.kinds:
         security = SecurityConfig(tls=TlsConfig(), authorization="permissive")
@@ -123,7 +134,7 @@ class AvailabilityScenario:
         self.simulation, self.counts = build_simulation(seed, self._plan), Counter[str]()
         self.simulation.world.trace = trace
         self._world, self._rng = self.simulation.world, self.simulation.world.rng("steps")
-        self.checker = Checker(self._plan.timeout_ms)
+        self.checker = Checker(self._plan.timeout_ms, bool(self._plan.cluster.regions))
         self._faults: dict[str, NodeFaults] = {}
 
     def run(self) -> None:
@@ -152,7 +163,8 @@ class AvailabilityScenario:
                 await load.top_up(kind)
 
     async def _connect(self, stack: AsyncExitStack) -> list[Client]:
-        plan, nodes = self._plan, self.simulation.cluster.config.nodes
+        plan = self._plan
+        nodes = [it for it in self.simulation.cluster.config.nodes if it.region in ("", "eu")]
 
         async def open_database() -> Database:
             seeds = [node.seed for node in nodes]
@@ -206,7 +218,8 @@ class AvailabilityScenario:
         if (table := db.view().by_name.get(kind)) is None:
             return self._rng.choice([*self._faults])
         partition = partition_of(token_of(table.id, WORN_KEY.encode()), db.ring().partitions)
-        return self._rng.choices(db.ring().preference_list(partition, 3), (3, 1, 1))[0]
+        owners = [peer.node for peer in db._router.owners(partition, table.serving)]
+        return self._rng.choices([it for it in owners if it in self._faults], (3, 1, 1))[0]
 
     async def _inject(self, kind: str, node: str, duration_ms: float, after_ms: float) -> None:
         await self.simulation.passing(after_ms)

@@ -37,7 +37,7 @@ IN_TURNS = {
 BURSTING = ("put", "put", "get", "get and touch", "set add", "counter add", "increment")
 HOT_CALLERS, HOT_MS, THINK_MS = 24, 220.0, 32.0
 """For each client."""
-CROWD, CROWD_IN_TURNS = 130, 12
+CROWD, TURNS, DISTANT_TURNS = 130, 12, 3
 BURSTS, TRANSACTIONAL_BURST = (220, 400), 40
 VOLLEY_SORTS, VOLLEY_MS = 10, (-5.0, 15.0)
 """Its calls are sent at these times from the start of the fault."""
@@ -98,7 +98,8 @@ class Load:
 
     async def crowd(self, kind: str) -> None:
         verb = self._rng.choice((*SHARED.get(kind, ()), *IN_TURNS.get(kind, ())))
-        size = CROWD_IN_TURNS if verb in IN_TURNS.get(kind, ()) else CROWD
+        turns = DISTANT_TURNS if self._simulation.cluster.config.regions else TURNS
+        size = turns if verb in IN_TURNS.get(kind, ()) else CROWD
         await asyncio.gather(
             *(self._send(f"{kind} {verb}", "crowd", WORN_KEY) for _ in range(size))
         )
