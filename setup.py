@@ -16,6 +16,7 @@ from pathlib import Path
 from setuptools import setup
 
 HOT_MODULES = [
+    "client/dynamo_client/_cluster/admission.py",
     "client/dynamo_client/_cluster/budget.py",
     "client/dynamo_client/_cluster/calls.py",
     "client/dynamo_client/_cluster/clock.py",
@@ -32,6 +33,7 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/batch/scattered_read.py",
     "client/dynamo_client/_requests/batch/strong_puts.py",
     "client/dynamo_client/_requests/batch/sub_batch.py",
+    "client/dynamo_client/_requests/coalescer.py",
     "client/dynamo_client/_requests/coordinated.py",
     "client/dynamo_client/_requests/first_round.py",
     "client/dynamo_client/_requests/get.py",

@@ -42,11 +42,12 @@ from dynamo.strong.register import Verdict
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
-from dynamo_client._cluster.calls import SHED
+from dynamo_client._cluster.admission import SHED
 from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
 from dynamo_client._requests.batch.deletes import delete_in_parts, put_and_delete
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
+from dynamo_client._requests.batch.grouped_puts import join_put_group
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrite, put_in_batches
 from dynamo_client._requests.batch.write import Write, WriteTuple
@@ -959,7 +960,9 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         try:
             if may_group and not calls.is_caller_blocked:
                 write = new_tuple(RegisterWrite, (place, expected, payload, ttl_ms))
-                grouped = operations.strong_puts.add(write, operation, deadline_ms)
+                grouped = join_put_group(
+                    operations.strong_puts, operations.router, write, operation, deadline_ms
+                )
                 if grouped is not None:
                     response, now_ms = await grouped, calls.now_ms()
             if response is None:

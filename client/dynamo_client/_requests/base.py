@@ -7,7 +7,7 @@ from dynamo.messages.kv import OUTCOME_REQUEST
 from dynamo.model.types import OperationId, TableId
 from dynamo.ring import partition_of, token_of
 from dynamo.util.tuples import new_tuple
-from dynamo_client._cluster.calls import SHED
+from dynamo_client._cluster.admission import SHED
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
 from dynamo_client._requests.coordinated import GRACE_MS, CoordinatedCall

@@ -11,13 +11,14 @@ from typing import Any
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.errors import Code, Overloaded
 from dynamo.model.keys import item_key
-from dynamo_client._cluster.calls import SHED
+from dynamo_client._cluster.admission import SHED
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_flag, as_quorum
 from dynamo_client._requests.base import Requests
+from dynamo_client._requests.coalescer import Coalescer
 from dynamo_client._requests.first_round import NOT_SENT, FirstRound
 from dynamo_client._requests.get_fallbacks import get_from_all_owners, get_from_coordinator
-from dynamo_client._requests.grouped_read import ReadCoalescer
+from dynamo_client._requests.grouped_read import join_read_group
 from dynamo_client._requests.handles import ItemLocation, Reads, TableHandle, TimeLimit
 from dynamo_client._requests.local_reads import DECLINED, create_local_reads
 from dynamo_client._requests.quorum_read import ReplicaRead
@@ -29,7 +30,7 @@ class Gets(Requests):
     def __init__(self, router: Router, first_round: FirstRound, reads: Reads) -> None:
         super().__init__(router, first_round)
         self._uses_server = reads == "server"
-        self._coalescer = ReadCoalescer(router)
+        self._coalescer = Coalescer(router.calls)
         self.local_reads = None if reads == "server" else create_local_reads(router)
 
     async def get(
@@ -62,7 +63,9 @@ class Gets(Requests):
         table = place.table
         quorum = table.r if r is None else as_quorum("R", r, table)
         stored_key = item_key(place.partition, table.id, place.key, place.sort_key)
-        shared = self._coalescer.add(table, place.partition, stored_key, quorum, deadline_ms)
+        shared = join_read_group(
+            self._coalescer, self.router, table, place.partition, stored_key, quorum, deadline_ms
+        )
         if shared is None:
             calls.hedging.budget.earn()
             read = ReplicaRead(self.router, stored_key, place.partition, table, quorum, deadline_ms)

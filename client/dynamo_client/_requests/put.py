@@ -14,7 +14,7 @@ from dynamo.messages.kv import PUT
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
-from dynamo_client._cluster.calls import SHED
+from dynamo_client._cluster.admission import SHED
 from dynamo_client._requests.arguments import as_context, as_quorum
 from dynamo_client._requests.base import Requests
 from dynamo_client._requests.coordinated import CoordinatedCall

@@ -105,7 +105,7 @@ class Dispatcher:
 
         self.is_stepping = False
         self.flushes: list[Callable[[], object]] = []
-        """What stepping has scheduled for the links, the read coalescer and its own probes."""
+        """What stepping has scheduled for the links, the coalescers and its own probes."""
         self._ready: deque[Any] = deque()
         """The handles of the other callbacks, if the borrower may run them."""
         self._may_run_tasks = self._has_run_tasks = False

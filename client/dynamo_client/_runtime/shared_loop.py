@@ -10,7 +10,7 @@ from typing import Any
 from dynamo.wire import Link
 from dynamo.wire.tls.transport import TlsProtocol
 from dynamo_client._cluster.slow_nodes import ProbeListener
-from dynamo_client._requests.grouped_read import ReadCoalescer
+from dynamo_client._requests.coalescer import Coalescer
 from dynamo_client._runtime.dispatcher import READ_BYTES_MAX, Dispatcher
 from dynamo_client._runtime.event_loop import (
     BackgroundLoop,
@@ -19,7 +19,7 @@ from dynamo_client._runtime.event_loop import (
     find_green_selector_module,
 )
 
-_FLUSHERS = (Link, ReadCoalescer, ProbeListener)
+_FLUSHERS = (Link, Coalescer, ProbeListener)
 
 
 def create_loop() -> BackgroundLoop:

@@ -883,7 +883,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_client.backups.incremental.comparison:CHANGED_KEYS_MAX": "more: the partition is read",
     "dynamo_client.backups.snapshots.manifest:BUFFER_BYTES_MAX": "record size in a snapshot",
     "dynamo.toolkit.process.offload:LOOP_BYTES_MAX": "work on the event loop; more uses a thread",
-    "dynamo_client._requests.grouped_read:GROUP_ITEMS_MAX": "gets per message; the next begins",
+    "dynamo_client._requests.coalescer:GROUP_ITEMS_MAX": "requests per message; the next begins",
     "dynamo_client._requests.batch.scattered_read:ScatteredRead.bytes_max": "see BATCH_BYTES_MAX",
     "dynamo_client._runtime.dispatcher:EVENTS_MAX": "sockets read per poll",
     "dynamo_client._runtime.dispatcher:READ_BYTES_MAX": "size of one read",

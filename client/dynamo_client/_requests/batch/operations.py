@@ -40,7 +40,6 @@ from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_qu
 from dynamo_client._requests.batch.coordinators import choose_coordinators
 from dynamo_client._requests.batch.fan_out import check_count, check_size
 from dynamo_client._requests.batch.formats import RECORDS
-from dynamo_client._requests.batch.grouped_puts import PutCoalescer
 from dynamo_client._requests.batch.items import (
     RESULTS_TOO_LARGE,
     BatchLocations,
@@ -50,6 +49,7 @@ from dynamo_client._requests.batch.items import (
 from dynamo_client._requests.batch.scattered_read import UNREAD, UNRESOLVED, ScatteredRead
 from dynamo_client._requests.batch.sub_batch import IN_FLIGHT_ITEMS_MAX, SubBatch, SubBatchSender
 from dynamo_client._requests.batch.write import Write as Write
+from dynamo_client._requests.coalescer import Coalescer
 from dynamo_client._requests.handles import REMOVED, ItemLocation, Reads, TableHandle, TimeLimit
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.put_retries import has_lost_to_future, write_error
@@ -97,7 +97,7 @@ class BatchOperations(Operations):
         self._in_flight = Capacity(IN_FLIGHT_ITEMS_MAX)
         self._sender = SubBatchSender(self._calls)
         self._decided = DecidedBallots()
-        self.strong_puts = PutCoalescer(router)
+        self.strong_puts = Coalescer(router.calls)
 
     def check_w(self, id: TableId, w: object) -> None:
         """Raise InvalidQuorum unless the table can be written with this W."""

@@ -10,7 +10,8 @@ import pytest
 from virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure, Overloaded
-from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, SHED, Calls
+from dynamo_client._cluster.admission import SHED
+from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, Calls
 from dynamo_client._requests.single import DirectCall
 
 CAPACITY_PER_MS = 2
@@ -30,9 +31,10 @@ class Server:
         """It sends its responses together, every `burst_ms`."""
         self.calls, self.free_ms, self.burst_ms = Calls(), 0.0, burst_ms
         self.results: list[Result] = []
+        self.order: list[int] = []
 
-    def send(self, *, is_retry: bool = False) -> "asyncio.Future[object]":
-        sent_ms, call = self.calls.now_ms(), Request(self)
+    def send(self, *, is_retry=False, timeout_ms=TIMEOUT_MS) -> "asyncio.Future[object]":
+        sent_ms, call = self.calls.now_ms(), Request(self, timeout_ms)
         self.calls.begin(call, sent_ms, is_retry=is_retry)
 
         def record(done: "asyncio.Future[object]") -> None:
@@ -50,12 +52,13 @@ class Server:
 
 
 class Request:
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, timeout_ms: float) -> None:
         self.id, self.future, self._server = 0, server.calls.future(), server
-        self.deadline_ms = server.calls.now_ms() + TIMEOUT_MS
+        self.deadline_ms = server.calls.now_ms() + timeout_ms
 
     def advance(self, now_ms: float) -> None:
         server = self._server
+        server.order.append(self.id)
         server.free_ms = max(server.free_ms, now_ms) + 1 / CAPACITY_PER_MS
         due_ms = ceil(server.free_ms / server.burst_ms) * server.burst_ms
         asyncio.get_running_loop().call_at(due_ms / 1000, server.calls.finish, self, True)
@@ -69,23 +72,57 @@ class Request:
 
 
 @pytest.mark.slow
-def test_an_overload_keeps_the_goodput_and_rejects_the_excess_at_once() -> None:
+@pytest.mark.parametrize("load", [1.5, 2, 3])
+def test_an_overload_serves_most_of_the_capacity_soon_and_refuses_the_rest_at_once(load) -> None:
     async def scenario() -> list[Result]:
         server = Server()
-        await server.offer(3, 3000)
-        assert server.free_ms - server.calls.now_ms() < 200, "the backlog waits in the client"
-        await server.offer(0.5, 2000)
+        await server.offer(load, 8000)
+        assert server.free_ms - server.calls.now_ms() < 200, "no backlog waits in the server"
+        await server.offer(0.5, 1500)
         await passing(1)
+        assert server.order == sorted(server.order)
+        return server.results
+
+    results, capacity = run_virtually(scenario()), 5000 * CAPACITY_PER_MS
+    assert {each.outcome for each in results} == {"ok", "OVERLOADED"}
+    lasting = [each for each in results if 3000 <= each.sent_ms < 8000]
+    assert sum(each.outcome == "ok" and each.took_ms < 300 for each in lasting) > 0.85 * capacity
+    refusals_ms = [each.took_ms for each in lasting if each.outcome != "ok"]
+    assert sum(took_ms < 1 for took_ms in refusals_ms) > 0.8 * len(refusals_ms)
+    assert all(
+        each.outcome == "ok" and each.took_ms < 10 for each in results if each.sent_ms > 8500
+    )
+
+
+@pytest.mark.slow
+def test_hurried_requests_do_not_get_a_patient_burst_refused() -> None:
+    async def scenario() -> list[object]:
+        server = Server()
+        burst = [server.send(timeout_ms=10_000) for _ in range(3000 * CAPACITY_PER_MS)]
+        await server.offer(0.3, 3000)
+        assert "OVERLOADED" in {each.outcome for each in server.results}
+        return await asyncio.gather(*burst)
+
+    assert set(run_virtually(scenario())) == {True}
+
+
+@pytest.mark.slow
+def test_waiting_callers_are_all_served_again_after_an_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+
+        async def repeat() -> None:
+            while server.calls.now_ms() < 8000:
+                if await server.send() is not True:
+                    await passing(0.1)
+
+        await server.offer(3, 1500)
+        await asyncio.gather(*(repeat() for _ in range(1000)))
         return server.results
 
     results = run_virtually(scenario())
-    counts = Counter(each.outcome for each in results if each.sent_ms < 3000)
-    assert counts.keys() == {"ok", "OVERLOADED"}
-    assert counts["ok"] >= 3000 * CAPACITY_PER_MS
-    assert all(each.took_ms < 1 for each in results if each.outcome != "ok")
-    assert all(
-        each.outcome == "ok" and each.took_ms < 10 for each in results if each.sent_ms > 4500
-    )
+    assert {each.outcome for each in results if 1500 < each.sent_ms < 2000} == {"ok", "OVERLOADED"}
+    assert {each.outcome for each in results if each.sent_ms > 5000} == {"ok"}
 
 
 @pytest.mark.slow
@@ -197,8 +234,6 @@ def test_a_caller_that_retries_early_rejections_at_once_cannot_block_the_loop() 
         assert not calls.early_rejections
         await server.send()
         await passing(2)
-        assert calls.early_rejections
-        assert not calls.sheds_early(calls.now_ms() + TIMEOUT_MS)
         assert not calls.early_rejections
 
     run_virtually(scenario())

@@ -156,7 +156,8 @@ async def test_closing_the_client_ends_the_puts_that_wait_for_their_group(db: Da
 
 
 @pytest.mark.slow
-async def test_groups_hold_only_what_is_always_admitted(cluster: FakeCluster, db: Database) -> None:
+async def test_groups_hold_only_what_has_a_slot(cluster: FakeCluster, db: Database) -> None:
+    db._router.calls.admission.slots = LIMIT_MIN
     keys = [f"k{number}" for number in range(LIMIT_MIN + 50)]
     assert await insert(db, keys) == [1] * len(keys)
-    assert count_grouped(cluster) == LIMIT_MIN
+    assert count_grouped(cluster) == LIMIT_MIN - ALONE

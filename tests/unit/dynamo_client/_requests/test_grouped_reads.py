@@ -33,7 +33,7 @@ async def db(cluster: FakeCluster) -> AsyncIterator[Database]:
             await db.table("cart").put(key, key, w=3)
         yield db
         assert db._router is not None
-        assert db._router.calls.grouped_reads == 0
+        assert db._router.calls.grouped == 0
 
 
 async def get_all(db: Database, keys: list[str] = KEYS, **options: Any) -> list[Any]:
@@ -173,8 +173,8 @@ async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
     calls, keys = db._router.calls, [f"absent {number}" for number in range(2 * LIMIT_MIN)]
 
     def refuse_and_overload(node: FakeNode, link: Link, message: Raw) -> None:
-        calls._slots, calls._overload_ticks = 1.0, 1
-        calls._throughput._responses, calls._throughput._duration_ms = 1.0, 1e12
+        calls.admission.slots, calls.admission.overload_ticks = 1.0, 1
+        calls.admission._refused_left_ms = 30_000
         refuse_all(node, link, message)
 
     for node in cluster.nodes.values():

@@ -129,7 +129,7 @@ async def test_a_failed_owner_is_replaced(
     cluster[node].rule(REGISTER_GETS, fault)
     assert await read(db) == KEYS
     assert cluster.requests(STRONG_GET) == []
-    assert db._require_router().calls.grouped_reads == 0
+    assert db._require_router().calls.grouped == 0
 
 
 @READS
