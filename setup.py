@@ -17,6 +17,7 @@ from setuptools import setup
 
 HOT_MODULES = [
     "client/dynamo_client/_cluster/admission.py",
+    "client/dynamo_client/_cluster/attempt.py",
     "client/dynamo_client/_cluster/budget.py",
     "client/dynamo_client/_cluster/calls.py",
     "client/dynamo_client/_cluster/clock.py",
@@ -47,9 +48,9 @@ HOT_MODULES = [
     "client/dynamo_client/_requests/put_retries.py",
     "client/dynamo_client/_requests/quorum_read.py",
     "client/dynamo_client/_requests/read_results.py",
-    "client/dynamo_client/_requests/register_batch.py",
     "client/dynamo_client/_requests/register_read.py",
     "client/dynamo_client/_requests/ttl.py",
+    "client/dynamo_client/_requests/unrepeatable.py",
     "client/dynamo_client/_runtime/blocking_request.py",
     "client/dynamo_client/_runtime/dispatcher.py",
     "dynamo/codecs/keys.py",
@@ -101,6 +102,7 @@ HOT_MODULES = [
     "dynamo/model/causal_history.py",
     "dynamo/model/hlc.py",
     "dynamo/model/keys.py",
+    "dynamo/operations/refusals.py",
     "dynamo/operations/retries.py",
     "dynamo/records/codec.py",
     "dynamo/records/expiry.py",

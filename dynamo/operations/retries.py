@@ -1,20 +1,7 @@
 """The I/O-free retry policy for a request that is sent to one coordinator after another.
 
-    response                  untried owners remain        all owners tried
-    ------------------------  ---------------------------  -----------------------
-    wrong ring                ELSEWHERE, on the new ring   LATER
-    overloaded, not serving   ELSEWHERE                    LATER
-    replica memtable full     LATER                        LATER
-    rate limited              LATER                        LATER
-    corrupt data              ELSEWHERE                    END
-    connection lost           ELSEWHERE                    ELSEWHERE, on reconnect
-    quorum not reached        ELSEWHERE if the failure     END
-                              names one of them, else END
-    the same after wrong ring ELSEWHERE                    LATER, once
-    anything else             END                          END
-
-END becomes WAIT while another attempt is pending. Hedging, backoff and the retry budget are the
-caller's job.
+`refusals` has the rule for each kind of failure. END becomes WAIT while another attempt is pending.
+Hedging, backoff and the retry budget are the caller's job.
 
 Every attempt of a write carries the same operation id. The write's outcome is *open* once an
 attempt may have reached a node without being definitely rejected. From then on its retries are
@@ -29,7 +16,14 @@ from dynamo.messages.batch import BatchPut, BatchResponse
 from dynamo.messages.kv import Failed, Put
 from dynamo.messages.strong import StrongExpire, StrongIncrement, StrongPop, StrongPut, StrongTouch
 from dynamo.model.types import NodeId
-from dynamo.operations.overload import is_transient_overload
+from dynamo.operations.refusals import (
+    CUT_OFF,
+    NOT_SERVING,
+    UNAVAILABLE,
+    WRONG_RING,
+    Then,
+    find_rule,
+)
 
 MARGIN_MS: Final = 15.0
 """Subtracted from the timeout sent to a node, so that its more detailed failure arrives before the
@@ -45,14 +39,19 @@ class RetryStep(IntEnum):
     END = 4
 
 
-_RETRY_LATER = (Code.WRONG_RING, Code.OVERLOADED, Code.NOT_SERVING)
-_RETRY_ELSEWHERE = (*_RETRY_LATER, Code.CORRUPT_DATA)
-
-
 class Attempts:
     """The retry state of one request."""
 
-    __slots__ = ("_is_ring_changing", "_open", "causes", "failure", "is_write", "pending", "tried")
+    __slots__ = (
+        "_is_ring_changing",
+        "_open",
+        "causes",
+        "failure",
+        "is_write",
+        "pending",
+        "rule",
+        "tried",
+    )
 
     def __init__(self, is_write: bool, is_open: bool = False) -> None:
         self.is_write = is_write
@@ -64,6 +63,8 @@ class Attempts:
         """(node, reason) for each lost attempt."""
         self.failure: Failure | None = None
         """The most recent failure response."""
+        self.rule = NOT_SERVING
+        """The rule for that failure. Without one, no owner can be asked."""
         self._open = is_open
         self._is_ring_changing = False
         """If so, a missed quorum may only mean that a new owner is not yet linked to the others."""
@@ -72,6 +73,11 @@ class Attempts:
     def is_open(self) -> bool:
         """Whether a write may have been applied."""
         return self.is_write and (self._open or bool(self.pending))
+
+    @property
+    def is_refusal_transient(self) -> bool:
+        """Whether the nodes that have refused are worth asking again."""
+        return self.rule.then is Then.WAIT_FREE or self.rule.then is Then.WAIT_FOR_BUDGET
 
     def is_only(self, node: NodeId) -> bool:
         """Return whether the attempt at `node` is the only one that can take effect."""
@@ -91,21 +97,20 @@ class Attempts:
             self.pending.remove(node)
         self.failure = failure
         self._open |= failure.unknown
-        code = failure.code
-        if code == Code.RATE_LIMITED:
-            return RetryStep.LATER
-        self._is_ring_changing |= code == Code.WRONG_RING
-        if code == Code.QUORUM_NOT_REACHED:
-            if is_transient_overload(failure):
-                return RetryStep.LATER
+        rule = find_rule(failure)
+        if failure.code == Code.WRONG_RING:
+            self._is_ring_changing = True
+        elif failure.code == Code.QUORUM_NOT_REACHED and rule is UNAVAILABLE:
             if self._is_ring_changing:
-                self._is_ring_changing = bool(others)
-                return RetryStep.ELSEWHERE if others else RetryStep.LATER
-            unreachable = {name for name, _ in failure.causes}
-            return self._elsewhere_or_end(any(other in unreachable for other in others))
-        if code in _RETRY_LATER and not others:
+                rule, self._is_ring_changing = WRONG_RING, bool(others)
+            elif any(name in others for name, _ in failure.causes):
+                rule = CUT_OFF
+        self.rule = rule
+        if rule.leaves and others:
+            return RetryStep.ELSEWHERE
+        if rule.then is not Then.FAIL:
             return RetryStep.LATER
-        return self._elsewhere_or_end(code in _RETRY_ELSEWHERE and bool(others))
+        return RetryStep.WAIT if self.pending else RetryStep.END
 
     def lost(self, node: NodeId, reason: str) -> RetryStep:
         """Record that the connection to `node` was lost with its pending attempt."""
@@ -126,11 +131,6 @@ class Attempts:
         listed = {node for node, _ in failure.causes}
         causes = (*failure.causes, *(cause for cause in self.causes if cause[0] not in listed))
         return failure._replace(causes=causes, unknown=self.is_open)
-
-    def _elsewhere_or_end(self, elsewhere: bool) -> RetryStep:
-        if elsewhere:
-            return RetryStep.ELSEWHERE
-        return RetryStep.WAIT if self.pending else RetryStep.END
 
 
 def mark_retry(request: Any, is_open: bool) -> Any:

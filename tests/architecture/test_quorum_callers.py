@@ -29,7 +29,7 @@ NOT_DECISIONS = {
     ("dynamo_node.api.grpc.tables", ".is_settling"): "describes a table",
 }
 REPLICA_READS = {"REPLICA_GET", "REPLICA_GETS", "REGISTER_GETS", "ACCEPTOR_STATE_REQUEST"}
-READ_CLASSES = {"QuorumRead", "ReplicaRead", "RegisterRead", "ScatteredRead", "LocalReader"}
+READ_CLASSES = {"QuorumRead", "ReplicaRead", "ScatteredRead", "LocalReader"}
 NOT_READ_PATHS = {
     "dynamo.coordination.contention": "classifies messages",
     "dynamo.coordination.item_requests": "classifies messages",

@@ -14,8 +14,7 @@ from dynamo_client._requests.batch.scattered_read import ScatteredRead
 from dynamo_client._requests.first_round import FirstRound
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.quorum_read import ReplicaRead
-from dynamo_client._requests.register_batch import RegisterBatch
-from dynamo_client._requests.register_read import RegisterRead
+from dynamo_client._requests.register_read import RegisterBatch
 from dynamo_client.caching.reads import CachedReads
 from dynamo_node.embedded.reader import NodeReader
 
@@ -84,7 +83,7 @@ _LOCAL = (NodeReader, "read_record"), (NodeReader, "read_register")
 _CACHE, _COORDINATED = (CachedReads, "_is_valid"), (Operations, "get_coordinated_register")
 _QUERY = QueryCoordinator, "_schedule_hedge"
 READ_PATHS = {
-    "single": ReadPath(get_each, (ReplicaRead, "_send"), (RegisterRead, "_send")),
+    "single": ReadPath(get_each, (ReplicaRead, "_send"), (RegisterBatch, "collect")),
     "grouped": ReadPath(get_concurrently, (ScatteredRead, "_send"), (ScatteredRead, "_send")),
     "batched": ReadPath(get_batch, *_BATCH),
     "query": ReadPath(query_each, _QUERY, _QUERY, on_server=True),

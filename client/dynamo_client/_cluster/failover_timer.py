@@ -13,15 +13,16 @@ those requests would only add work, or start a second Paxos proposer.
 Invariants:
 
 - A request does not leave a responding node for one that has meanwhile been about as slow.
-- A failover spends `Calls.failovers`. It may overdraw it to leave a node that is ejected or has
-  long been silent for one that is not. It is never free, since overloaded nodes look like that.
+- A failover spends `Calls.failovers`. It may overdraw it to leave a node that has stalled, is
+  ejected or has long been silent, so an empty budget fails no request. It is never free, since
+  overloaded nodes look like that.
 
 See design/retries.md#failover.
 """
 
 from collections.abc import Iterable
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.table_config import TableConfig
@@ -34,8 +35,8 @@ SPEEDUP_MIN: Final = 3.0
 failover on a busy cluster; lowering it moves requests between the queues of an overloaded one."""
 ITEM_ALLOWANCE_MS: Final = 1.0
 BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
-"""The shortest delay for each item and byte of a batch, behind which a probe has to wait. Raising
-them lets a frozen node delay batches longer; lowering them repeats large batches on a busy node."""
+"""The shortest delay for each item of a batch and each byte written, which a probe waits behind.
+Raising them lets a frozen node delay batches longer; lowering them repeats large ones in vain."""
 CHANGE_ALLOWANCE_MS: Final = 4.0
 """The same for each change of a document, which its coordinator compares with every entry."""
 ABANDON_AFTER_MS = 2000.0
@@ -43,30 +44,28 @@ ABANDON_AFTER_MS = 2000.0
 batch wait longer; lowering it discards work that a busy node is about to finish."""
 
 
+class FailoverTerms(NamedTuple):
+    """What the rule needs to know about a request."""
+
+    deadline_ms: float
+    allowance_ms: float
+    """The time that the request's distance adds."""
+    size_ms: float = 0.0
+    """The shortest delay for its size. It is not added, because the measured latency of a client
+    that sends such requests includes their size."""
+    may_leave_early: bool = True
+    """If not, the delay is the timeout; see `is_early_retry_safe`."""
+    abandons: bool = False
+    """Whether the attempt's response no longer counts after the failover."""
+    requests: int = 1
+    """The number of callers' requests that a failover repeats."""
+
+
 class FailoverTimer:
-    """Times one attempt. Create it after `Calls.compute_probe_delay_ms`; most end before that."""
+    """Times one `Attempt`."""
 
-    def __init__(
-        self,
-        router: Router,
-        peer: Peer,
-        sent_ms: float,
-        deadline_ms: float,
-        *,
-        allowance_ms: float,
-        may_leave_early: bool,
-        size_ms: float = 0.0,
-        abandons: bool = False,
-        requests: int = 1,
-    ) -> None:
-        """`allowance_ms` is the time that the request's distance adds.
-
-        `size_ms` is the shortest delay for its size. It is not added, because the measured latency
-        of a client that sends such requests includes their size.
-        Without `may_leave_early`, the delay is the timeout; see `is_early_retry_safe`.
-        `abandons` means that the attempt's response no longer counts after the failover.
-        `requests` is the number of callers' requests that a failover repeats.
-        """
+    def __init__(self, router: Router, peer: Peer, sent_ms: float, terms: FailoverTerms) -> None:
+        deadline_ms, allowance_ms, size_ms, may_leave_early, abandons, requests = terms
         calls, left_ms = router.calls, deadline_ms - sent_ms
         timeout_ms = calls.compute_failover_timeout_ms(left_ms)
         delay_ms = calls.compute_failover_delay_ms(left_ms) if may_leave_early else timeout_ms
@@ -95,7 +94,7 @@ class FailoverTimer:
             is_due = is_stalled or now_ms >= timeout_at_ms
             if is_due and not self._is_as_slow(alternative, now_ms):
                 self._router.slow_nodes.watch(self.peer)
-                if self._charge(alternative, now_ms):
+                if self._charge(alternative, is_stalled, now_ms):
                     if is_stalled:
                         self.peer.record_stall(now_ms)
                     return True
@@ -110,8 +109,11 @@ class FailoverTimer:
             return False
         return self.peer.progress_ms < self._probed_ms <= alternative.progress_ms
 
+    def _is_frozen(self, now_ms: float) -> bool:
+        return 0 < self.peer.waiting_since_ms <= now_ms - self._half_time_ms
+
     def _is_as_slow(self, alternative: Peer, now_ms: float) -> bool:
-        if 0 < self.peer.waiting_since_ms <= now_ms - self._half_time_ms:
+        if self._is_frozen(now_ms):
             return False  # Even a slow node is better than a frozen one.
         is_current = alternative.progress_ms >= self.sent_ms
         return is_current and now_ms - self.sent_ms < SPEEDUP_MIN * alternative.progress_took_ms
@@ -127,10 +129,14 @@ class FailoverTimer:
         if alternative.progress_ms < self._probed_ms:  # it may differ from the last call's
             self._router.slow_nodes.check(alternative)
 
-    def _charge(self, alternative: Peer, now_ms: float) -> bool:
+    def _charge(self, alternative: Peer, is_stalled: bool, now_ms: float) -> bool:
         peer, calls = self.peer, self._router.calls
         is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - self._silence_ms
-        if is_down and not alternative.is_suspect(now_ms):
+        if (
+            is_stalled
+            or self._is_frozen(now_ms)
+            or (is_down and not alternative.is_suspect(now_ms))
+        ):
             calls.failovers.borrow(self._requests)
         elif not calls.failovers.spend(self._requests):
             return False
@@ -138,16 +144,17 @@ class FailoverTimer:
         return True
 
 
-def compute_change_allowance_ms(table: TableConfig, payload: bytes | None) -> float:
+def compute_write_allowance_ms(table: TableConfig, payload: bytes | None) -> float:
     """Return the `size_ms` of a put."""
+    bytes_ms = BYTE_ALLOWANCE_MS * len(payload or b"")
     if table.conflict_rule != "crdt" or payload is None:
-        return 0.0
+        return bytes_ms
     from dynamo.crdt.entries import decode_changes  # imported late: only documents need it
 
     try:
-        return CHANGE_ALLOWANCE_MS * len(decode_changes(payload))
+        return bytes_ms + CHANGE_ALLOWANCE_MS * len(decode_changes(payload))
     except InvalidRequest:  # the coordinator reports it
-        return 0.0
+        return bytes_ms
 
 
 def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:

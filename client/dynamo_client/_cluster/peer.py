@@ -136,7 +136,6 @@ class Peer:
         """Send a direct read, with its timeout if the node takes one."""
         link = self.link
         assert link is not None, "only linked nodes are asked"
-        self.record_request(now_ms)
         if link.version >= V_READ_TIMEOUTS:
             request += (int(deadline_ms - now_ms) + 1 if deadline_ms > now_ms else 1,)
         link.send(request)

@@ -26,14 +26,15 @@ from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import V_FITNESS_PROBES, V_READ_TIMEOUTS, V_TOUCH_IDS
 from dynamo.wire import Link, Message
-from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Call
+from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
-from dynamo_client._requests.coordinated import GATES, CoordinatedCall, rank_readers, record_success
+from dynamo_client._requests.coordinated import GATES, CoordinatedCall, rank_readers
 from dynamo_client._requests.handles import ItemLocation
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
-from dynamo_client._requests.register_read import RegisterRead
+from dynamo_client._requests.register_read import RegisterBatch
+from dynamo_client._requests.unrepeatable import UnrepeatableCall
 
 READS_PER_RANKING: Final = 16
 """So many reads may share one choice of owners, and one sample of their latencies.
@@ -102,7 +103,7 @@ class FirstRound:
         now_ms: float,
         deadline_ms: float,
     ) -> Any:
-        """Return the tuple of a majority's `Outcome`, a running `RegisterRead` or NOT_SENT."""
+        """Return the tuple of a majority's `Outcome`, a running `RegisterBatch` or NOT_SENT."""
         router, r = self._router, table.r
         until_ms = self._begin_read(partition, table, r, now_ms, deadline_ms)
         if not until_ms:
@@ -117,7 +118,7 @@ class FirstRound:
             if ballot is not None and self._received.count(confirmation) == r - 1:
                 self._finish_read()
                 return payload, changes, expires_ms, ballot
-        return self._continue_read(RegisterRead(router, table, key, deadline_ms), until_ms)
+        return self._continue_read(RegisterBatch(router, table.id, [key], deadline_ms), until_ms)
 
     def write(
         self,
@@ -152,9 +153,8 @@ class FirstRound:
                 if once:
                     peer.record_fitness(now_ms + self._slowest_ms)
                 return response
-        call = CoordinatedCall(
-            router, kind, body, partition, table, deadline_ms, w, True, once, is_open, trailer
-        )
+        create = UnrepeatableCall if once else CoordinatedCall
+        call = create(router, kind, body, partition, table, deadline_ms, w, True, is_open, trailer)
         return self._continue_call(call, peer, now_ms, is_open)
 
     def request(
@@ -196,7 +196,7 @@ class FirstRound:
         if response is None or response[0] == FAILED:
             return None
         peer.waiting_since_ms = 0.0
-        record_success(calls, peer, self._slowest_ms)
+        calls.record_latency(peer, self._slowest_ms)
         return response
 
     def _continue_call(
@@ -206,7 +206,7 @@ class FirstRound:
         if asked is None:
             self._calls.begin(call, now_ms, is_retry=is_retry)
         else:
-            self._adopt(call)
+            self._calls.adopt(call, self._id)
             call.continue_sent(asked, now_ms)
             self._deliver()
         return call
@@ -312,20 +312,16 @@ class FirstRound:
         self._reads_left -= 1
         self._calls.hedging.record_response(slowest_ms - self._rtt_ms)
 
-    def _adopt(self, call: Call) -> None:
-        """Count the round's requests as in flight, since others may now run beside them."""
-        self._calls.adopt(call, self._id)
-        for peer in self._peers:
-            peer.record_request(self._sent_ms)
-
-    def _continue_read(self, read: ReplicaRead, hedge_ms: float) -> ReplicaRead:
+    def _continue_read(self, read: ReplicaRead | RegisterBatch, hedge_ms: float) -> Any:
+        call = read.read if isinstance(read, RegisterBatch) else read
+        assert call is not None, "the view cannot change during a round"
         now_ms = self._calls.now_ms()
         sent_ms = dict.fromkeys(self._peers, self._sent_ms)
         for at, took_ms in self._took_ms.items():
             if self._received[at][0][1:2] == (self._id,):
                 sent_ms[self._peers[at]] = now_ms - took_ms  # less the wait for the others
-        self._adopt(read)
-        read.continue_sent(sent_ms, hedge_ms)
+        self._calls.adopt(call, self._id)
+        call.continue_sent(sent_ms, hedge_ms)
         self._deliver()
         return read
 

@@ -81,7 +81,7 @@ class Puts(Requests):
                 response = self.first_round.write(
                     PUT, body, (put.ttl_ms,), place, now_ms, until_ms, w, handle.once, put.is_open
                 )
-                if type(response) is CoordinatedCall:
+                if isinstance(response, CoordinatedCall):
                     response = await calls.join(response)
                 if type(response) is not Failure:
                     clock.wrote(item, response.stamp, calls.now_ms())

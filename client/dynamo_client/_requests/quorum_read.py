@@ -3,7 +3,7 @@
 The best owner returns its record and R - 1 others return digests. An owner whose digest differs is
 then asked for its record. A slow response triggers a hedge, within the hedge budget; an owner that
 rejects the read, disconnects or is suspect is replaced regardless of the budget. So is one that
-`catching_up` avoids, and one that a `FailoverTimer` finds stalled.
+`catching_up` avoids, and one that has stalled.
 
 Clients never write records, so read repair is delegated to an owner.
 """
@@ -26,8 +26,9 @@ from dynamo.messages.registry import parse
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.wire import Message
+from dynamo_client._cluster.attempt import Attempt
 from dynamo_client._cluster.catching_up import list_avoided, select_current
-from dynamo_client._cluster.failover_timer import FailoverTimer
+from dynamo_client._cluster.failover_timer import FailoverTerms
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer, get_round_trip_ms
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
@@ -75,7 +76,6 @@ class ReplicaRead:
     __slots__ = (
         "_calls",
         "_digest_peers",
-        "_failover",
         "_generation",
         "_hedge_ms",
         "_hedged",
@@ -84,8 +84,8 @@ class ReplicaRead:
         "_quorum",
         "_read",
         "_router",
-        "_sent_ms",
         "_table",
+        "_unanswered",
         "deadline_ms",
         "future",
         "id",
@@ -111,19 +111,19 @@ class ReplicaRead:
         self._read = QuorumRead(router.view.rings.quorum(partition, table, n, r))
         self._generation = router.generation
         self._table, self._quorum = table, r
-        self._sent_ms: dict[Peer, float] = {}
+        self._unanswered: dict[Peer, Attempt] = {}
         self._digest_peers: list[Peer] = []
         self._hedge_ms = inf
         self._hedged = False
-        self._failover: FailoverTimer | None = None
         self.is_counted = False
         """Whether a node has counted this read in its load report."""
 
     def continue_sent(self, sent_ms: dict[Peer, float], hedge_ms: float) -> None:
         """In place of `advance`: take over a `FirstRound`, whose first peer returns the record."""
-        for peer in sent_ms:
+        for peer, at_ms in sent_ms.items():
             self._read.ask(peer.node)
-        self._sent_ms, self._digest_peers = sent_ms, list(sent_ms)[1:]
+            self._unanswered[peer] = Attempt(peer, at_ms)
+        self._digest_peers = list(sent_ms)[1:]
         self._hedge_ms, self.is_counted = hedge_ms, True
         self._calls.wake(self, min(hedge_ms, self.deadline_ms))
 
@@ -166,13 +166,11 @@ class ReplicaRead:
         data = message[2]
         if data is not None and type(data) is not bytes:
             raise ProtocolViolation("a record is not bytes")
-        if peer not in self._sent_ms or (peer.behind and self._replace_if_behind(peer, now_ms)):
+        if peer not in self._unanswered or (peer.behind and self._replace_if_behind(peer, now_ms)):
             return
         if kind == REPLICA_DIGEST and peer not in self._digest_peers:
             raise ProtocolViolation("expected a record, got a digest")
-        sent_ms = self._sent_ms.pop(peer)
-        took_ms = now_ms - sent_ms
-        peer.record_response(took_ms)
+        took_ms = self._unanswered.pop(peer).record_read(now_ms)
         read = self._read
         if kind == REPLICA_RECORD:
             complete = read.answer(peer.node, data)
@@ -184,8 +182,8 @@ class ReplicaRead:
             self._compare_digests(now_ms)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
-        if self._sent_ms.pop(peer, None) is not None:
-            peer.release_slot()
+        if peer in self._unanswered:
+            self._unanswered.pop(peer).release()
             self._read.refuse(peer.node, reason)
             self.advance(now_ms)
 
@@ -208,11 +206,8 @@ class ReplicaRead:
 
     def release(self) -> None:
         """Free the slots of replicas that were slower than the quorum."""
-        if self._sent_ms:
-            now_ms = self._calls.now_ms()
-            for peer, sent_ms in self._sent_ms.items():
-                peer.release_slot(now_ms - sent_ms)
-            self._sent_ms.clear()
+        for attempt in self._unanswered.values():
+            attempt.abandon_read(self._calls.now_ms())
 
     def _rank_owners(self, now_ms: float) -> list[Peer]:
         return rank_owners(
@@ -223,7 +218,7 @@ class ReplicaRead:
         """Discard the response of an owner that turns out to be catching up."""
         if not peer.behind or peer not in self._list_avoided():
             return False
-        peer.record_response(now_ms - self._sent_ms.pop(peer))
+        self._unanswered.pop(peer).record_read(now_ms)
         self._read.refuse(peer.node, "catching up")
         self.advance(now_ms)
         return True
@@ -236,7 +231,7 @@ class ReplicaRead:
         """Return whether only an owner that is catching up could replace the silent ones."""
         return (
             bool(self._list_avoided())
-            and all(peer.is_silent(now_ms) for peer in self._sent_ms)
+            and all(peer.is_silent(now_ms) for peer in self._unanswered)
             and not self._rank_owners(now_ms)
         )
 
@@ -252,7 +247,7 @@ class ReplicaRead:
         self._send(peer, now_ms, known)
 
     def _send(self, peer: Peer, now_ms: float, known: bytes | None) -> None:
-        self._sent_ms[peer] = now_ms
+        self._unanswered[peer] = Attempt(peer, now_ms)
         if known is None:
             if self.is_counted:
                 known = REPEATED
@@ -282,16 +277,14 @@ class ReplicaRead:
     def _handle_rejection(self, peer: Peer, response: object, now_ms: float) -> None:
         if not isinstance(response, ReplicaRefused):
             raise ProtocolViolation(f"unexpected response {type(response).__name__}")
-        if self._sent_ms.pop(peer, None) is not None:
-            peer.release_slot()
-            self._read.refuse(peer.node, response.cause)
+        if peer in self._unanswered:
             self._router.recheck_ring()
-            self.advance(now_ms)
+            self.on_link_lost(peer, response.cause, now_ms)
 
     def _hedge(self, now_ms: float) -> None:
         """Send to one more replica: always to replace a suspect, otherwise once and in budget."""
         hedging, best = self._calls.hedging, self._rank_owners(now_ms)
-        suspect = any(peer.is_suspect(now_ms) for peer in self._sent_ms)
+        suspect = any(peer.is_suspect(now_ms) for peer in self._unanswered)
         better = bool(best) and not self._hedged and not best[0].is_suspect(now_ms)
         self._hedge_ms = now_ms + 4 * hedging.delay_ms
         if best and (suspect or (better and hedging.budget.spend())):
@@ -304,33 +297,28 @@ class ReplicaRead:
 
     def _should_fail_over(self, alternative: Peer, now_ms: float) -> bool:
         """Time the oldest request. Hedges routinely use up their budget, even on healthy nodes."""
-        if not self._sent_ms or alternative.is_silent(now_ms):
+        if not self._unanswered or alternative.is_silent(now_ms):
             return False
-        peer, timer = next(iter(self._sent_ms)), self._failover
-        if timer is None or timer.peer is not peer:
-            timer = self._failover = FailoverTimer(
-                self._router,
-                peer,
-                self._sent_ms[peer],
-                self.deadline_ms,
-                allowance_ms=2 * (peer.rtt_ms + self._calls.hedging.delay_ms),
-                may_leave_early=True,
-            )
-        if timer.should_fail_over(alternative, now_ms):
+        attempt = next(iter(self._unanswered.values()))
+        if attempt.should_fail_over(self._router, alternative, self._get_terms, now_ms):
             return True
-        self._hedge_ms = min(self._hedge_ms, timer.due_ms)
+        self._hedge_ms = min(self._hedge_ms, attempt.due_ms)
         return False
+
+    def _get_terms(self, attempt: Attempt) -> FailoverTerms:
+        allowance_ms = 2 * (attempt.peer.rtt_ms + self._calls.hedging.delay_ms)
+        return FailoverTerms(self.deadline_ms, allowance_ms)
 
     def _is_cut_off(self, now_ms: float) -> bool:
         """Return whether the quorum depends on silent links while another owner has answered.
 
         That owner may still reach the others, so the caller repeats the read through it.
         """
-        if not (self._sent_ms and (self._read.answers or self._read.digests)):
+        if not (self._unanswered and (self._read.answers or self._read.digests)):
             return False
         since_ms = now_ms - SILENT_MS
         all_silent = all(
-            0 < peer.waiting_since_ms <= since_ms - peer.rtt_ms for peer in self._sent_ms
+            0 < peer.waiting_since_ms <= since_ms - peer.rtt_ms for peer in self._unanswered
         )
         return all_silent and not self._rank_owners(now_ms)
 

@@ -156,8 +156,7 @@ class WatchedCall(DirectCall):
         super().advance(now_ms)
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
-        peer.on_slow(peer, now_ms - self._sent_ms)
-        self._calls.update_median(now_ms - self._sent_ms - peer.rtt_ms)
+        self._calls.record_latency(peer, now_ms - self._sent_ms - peer.rtt_ms)
         super().on_response(peer, message, now_ms)
 
     def on_timer(self, now_ms: float) -> None:

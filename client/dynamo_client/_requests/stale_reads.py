@@ -14,8 +14,7 @@ from typing import Any
 
 from dynamo.model.types import ItemKey, TableId
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.register_batch import RegisterBatch
-from dynamo_client._requests.register_read import Outcome
+from dynamo_client._requests.register_read import Outcome, RegisterBatch
 
 STALE_MS_MAX = 5000.0
 """How long a majority's answer vouches for a ballot. Raising it lets more reads ask one owner, and
@@ -46,12 +45,12 @@ class DecidedBallots:
         found: dict[ItemKey, Outcome] = {}
 
         async def ask_majority(items: list[ItemKey]) -> None:
-            outcomes = await RegisterBatch(router, table, items, deadline_ms).collect()
+            outcomes = await RegisterBatch(router, table, items, deadline_ms).begin().collect()
             for key, outcome in zip(items, outcomes, strict=True):
                 self._replace(key, _find_ballot(outcome), now_ms)
                 found[key] = outcome
 
-        votes = RegisterBatch(router, table, [*decided], deadline_ms, asks_one=True)
+        votes = RegisterBatch(router, table, [*decided], deadline_ms, asks_one=True).begin()
         await ask_majority([key for key in keys if key not in decided])
         found.update(zip(decided, await votes.collect(), strict=True))
         await ask_majority([key for key in decided if _find_ballot(found[key]) != decided[key]])

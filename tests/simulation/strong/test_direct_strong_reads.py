@@ -26,7 +26,6 @@ from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, DynamoError, OutcomeUnknown, StrongTable, Unavailable
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._requests.batch.scattered_read import ScatteredRead
-from dynamo_client._requests.register_read import RegisterRead
 from dynamo_client.codecs import RAW
 
 pytestmark = pytest.mark.slow
@@ -118,7 +117,7 @@ def test_histories_are_linearizable(seed: int, monkeypatch: pytest.MonkeyPatch) 
     finish = Calls.finish
 
     def finish_and_count(calls: Calls, call: Any, result: Any) -> None:
-        counts["agreed"] += type(call) is RegisterRead and type(result) is tuple
+        counts["agreed"] += type(call) is ScatteredRead and len(call._values) == 1
         counts["groups"] += type(call) is ScatteredRead and len(call._values) > 1
         finish(calls, call, result)
 
@@ -129,8 +128,7 @@ def test_histories_are_linearizable(seed: int, monkeypatch: pytest.MonkeyPatch) 
     assert counts["groups"] > 10
 
 
-@pytest.mark.parametrize("reads", ["strong", "scattered"])
-def test_checker_detects_a_client_that_ignores_the_ballots(reads: str) -> None:
+def test_checker_detects_a_client_that_ignores_the_ballots() -> None:
     config = CONFIG._replace(nodes=3, spares=0, kinds=("partition", "flapping", "delay"), tracks=3)
-    with expect_detection(f"{reads} reads trust one owner"):
+    with expect_detection("scattered reads trust one owner"):
         assert all(is_run_linearizable(seed, config) for seed in range(10))

@@ -6,7 +6,7 @@ from dynamo.membership.reconfiguration.newcomers import Newcomers
 from dynamo.ring.joint import Rings
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.transactions.engine.registers import Backoff
-from dynamo_client._requests.coordinated import CoordinatedCall
+from dynamo_client._requests.unrepeatable import UnrepeatableCall
 from dynamo_client.transactions import remote_commit
 from mutations.mutation import Mutation
 
@@ -41,7 +41,7 @@ MUTATIONS = {
     ),
     ("freeze", "", 0, "increments are sent without a probe"): Mutation(
         "They enter a frozen node, and cannot be repeated.",
-        ((CoordinatedCall, "_send_when_fit", CoordinatedCall._send),),
+        ((UnrepeatableCall, "_dispatch", UnrepeatableCall._send),),
     ),
     ("freeze", "", 0, "writes through the service are not repeated"): Mutation(
         "One that is inside the node when it freezes ends unknown.",

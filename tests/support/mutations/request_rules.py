@@ -24,7 +24,7 @@ from dynamo.strong.requests import RequestTracker
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.scattered_read import ScatteredRead
 from dynamo_client._requests.first_round import FirstRound
-from dynamo_client._requests.register_read import RegisterRead, find_direct_table
+from dynamo_client._requests.register_read import find_direct_table
 from dynamo_client.caching.own_writes import invalidate_all
 from dynamo_client.caching.reads import CachedReads
 from dynamo_node.transactions.store import NodeStore, _translate
@@ -35,7 +35,6 @@ EDITS: dict[str, tuple[Any, str, str]] = {
     "quorums ignore a change of N": (count_needed, "table.extra", "0"),
     "quorums ignore a move": (Rings.quorum, "self.is_moving(partition, n)", "False"),
     "scattered reads trust one owner": (ScatteredRead._count, "== 1", "> 0"),
-    "strong reads trust one owner": (RegisterRead.on_response, "== 1", "> 0"),
     "strong reads ignore a change": (
         find_direct_table,
         "view.rings.has_plain_quorums(table)",

@@ -34,6 +34,7 @@ from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
 from dynamo.operations.overload import OverloadBackoff, is_transient_overload
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
+from dynamo.records.restamping import may_restamp
 from dynamo.util.tuples import has_types
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_context, as_flag, as_key, as_quorum
@@ -54,8 +55,7 @@ from dynamo_client._requests.handles import REMOVED, ItemLocation, Reads, TableH
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.put_retries import has_lost_to_future, write_error
 from dynamo_client._requests.read_results import resolve_record, resolve_response
-from dynamo_client._requests.register_batch import read_in_slices
-from dynamo_client._requests.register_read import Outcome
+from dynamo_client._requests.register_read import Outcome, read_in_slices
 from dynamo_client._requests.stale_reads import DecidedBallots
 from dynamo_client._requests.ttl import parse_ttl_ms
 from dynamo_client.codecs import RAW, encode_value
@@ -242,7 +242,8 @@ class BatchOperations(Operations):
         return outcomes
 
     async def _coordinate_slice(self, gets: _BatchRequest, start: int, end: int) -> list[Any]:
-        results = await self._coordinate(gets, [*range(start, end)])
+        sub_batches = self._split_by_coordinator(gets, [*range(start, end)])
+        results = await self._send_sub_batches(gets, sub_batches)
         return results[start:end]
 
     def _resolve_items(self, batch: BatchRead, outcomes: Iterable[tuple[int, Any]]) -> None:
@@ -328,17 +329,41 @@ class BatchOperations(Operations):
     async def _send_puts(self, puts: _BatchRequest, start: int, end: int) -> list[Any]:
         """Return a context or failure per write of a slice, after at most one failover."""
         indexes = [*range(start, end)]
-        results = await self._coordinate(puts, indexes)
-        failed = self._take_contexts(puts, indexes, results)
-        lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
-        if lost:
-            for at in lost:
-                puts.items[at] = mark_retry(puts.items[at], results[at].unknown)
-            later = await self._coordinate(puts, lost)
-            self._take_contexts(puts, lost, later)
-            for at in lost:
-                results[at] = keep_open(later[at], results[at].unknown)
+        sub_batches = self._split_by_coordinator(puts, indexes)
+        for sub_batch in sub_batches:
+            sub_batch.may_listen = True
+        try:
+            results = await self._send_sub_batches(puts, sub_batches)
+            if failed := self._take_contexts(puts, indexes, results):
+                await self._fail_over(puts, failed, sub_batches, results)
+        finally:
+            for sub_batch in sub_batches:
+                if sub_batch.is_listening:
+                    self._calls.drop(sub_batch)
         return results[start:end]
+
+    async def _fail_over(
+        self, puts: _BatchRequest, failed: list[int], firsts: list[SubBatch], results: list[Any]
+    ) -> None:
+        """Send the writes that another coordinator may accept again, and update their results."""
+        lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
+        if not lost:
+            return
+        for at in lost:
+            puts.items[at] = mark_retry(puts.items[at], results[at].unknown)
+        later = await self._send_sub_batches(puts, self._split_by_coordinator(puts, lost))
+        refused = self._take_contexts(puts, lost, later)
+        for at in lost:
+            results[at] = keep_open(later[at], results[at].unknown)
+        too_old = {at for at in refused if may_restamp(later[at])}
+        for first in firsts:
+            if first.is_listening and not too_old.isdisjoint(first.items):
+                response = await first.future
+                if not isinstance(response, Failure):
+                    for at, answer in zip(first.items, response.answers, strict=True):
+                        if at in too_old:
+                            results[at] = answer
+                            self._take_contexts(puts, [at], results)
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
         """Whether a coordinator was lost or silent, or is full while another one may have room."""
@@ -425,9 +450,10 @@ class BatchOperations(Operations):
         pairs = self.check_keys(table.id, keys)
         return BatchLocations(table, handle.strict, pairs, view.ring.partitions)
 
-    async def _coordinate(self, request: _BatchRequest, pending: list[int]) -> list[Any]:
-        """Send the pending items; return raw responses or failures, by index in the batch."""
-        sub_batches = self._split_by_coordinator(request, pending)
+    async def _send_sub_batches(
+        self, request: _BatchRequest, sub_batches: list[SubBatch]
+    ) -> list[Any]:
+        """Return raw responses or failures, by index in the batch."""
         answers = await self._sender.send_all(sub_batches)
         results: list[Any] = [_NO_OWNER] * len(request.items)
         for sub_batch, response in zip(sub_batches, answers, strict=True):

@@ -13,7 +13,7 @@ which can merge, repair and use a coordinator.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import ITEMS_AT_ONCE_MAX
@@ -24,9 +24,10 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.wire import Message
+from dynamo_client._cluster.attempt import Attempt
 from dynamo_client._cluster.calls import ID_BITS, RECHECK_MS
 from dynamo_client._cluster.catching_up import list_avoided
-from dynamo_client._cluster.failover_timer import ITEM_ALLOWANCE_MS, SPEEDUP_MIN, FailoverTimer
+from dynamo_client._cluster.failover_timer import ITEM_ALLOWANCE_MS, SPEEDUP_MIN, FailoverTerms
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, describe_unreachable
 from dynamo_client._cluster.scheduler import Future
@@ -39,6 +40,9 @@ UNRESOLVED: Final = object()
 UNREAD: Final = object()
 """The outcome of an item that did not fit a response, after the read's limit of bytes."""
 
+_PartId: TypeAlias = tuple[Peer, int]
+"""A node, and the id of a message to it."""
+
 _TIMED_OUT: Final = Failure(Code.DEADLINE_EXCEEDED, "the request timed out")
 _rank = attrgetter("rtt_ms", "score", "node")
 
@@ -48,18 +52,16 @@ def count_owner_groups(router: Router, table: TableConfig) -> int:
     return max(1, len(router.links.peers) // table.n)
 
 
-class _Part:
+class _Part(Attempt):
     """One message. It asks for the versions of its first `brief` items, and the others' values."""
 
     is_overdue: bool = False
     """Whether other owners have been asked in its place. Its response still counts."""
-    failover: FailoverTimer | None = None
 
     def __init__(self, peer: Peer, items: list[int], brief: int, sent_ms: float) -> None:
-        self.peer = peer
+        Attempt.__init__(self, peer, sent_ms)
         self.items = items
         self.brief = brief
-        self.sent_ms = sent_ms
 
 
 class ScatteredRead:
@@ -106,7 +108,14 @@ class ScatteredRead:
         """For each item without an outcome, the version that each owner has returned."""
         self._values: dict[int, Any] = {}
         self.parts: list[_Part] = []
-        self._pending: dict[int, _Part] = {}
+        self._pending: dict[_PartId, _Part] = {}
+
+    def continue_sent(self, sent_ms: dict[Peer, float], hedge_ms: float) -> None:
+        """In place of `advance`: take over a `FirstRound`, whose first peer returns the value."""
+        for peer, at_ms in sent_ms.items():
+            part = self._pending[peer, self.id] = _Part(peer, [0], int(bool(self.parts)), at_ms)
+            self.parts.append(part)
+        self._proceed(hedge_ms)
 
     def advance(self, now_ms: float) -> None:
         """Send the first round. The nodes are ranked again whenever their messages are full."""
@@ -128,21 +137,19 @@ class ScatteredRead:
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
         """Handle an owner's values, versions or rejection."""
-        part = self._pending.get(message[1])
-        if part is None or part.peer is not peer:
+        id = peer, message[1]
+        if (part := self._pending.get(id)) is None:
             return
         response, items = parse(message), part.items
         if message[0] == REPLICA_REFUSED:
             self._router.recheck_ring()
-            self._abandon([message[1]], now_ms)
+            self._abandon([id], now_ms)
             return
         versions, values, refused = self._format.unpack(response, part.brief)
         count = len(versions)
         if not 0 < count <= len(items):
             raise ProtocolViolation("the response does not match the request")
-        took_ms = now_ms - part.sent_ms
-        del self._pending[message[1]]
-        peer.record_response(took_ms)
+        took_ms = self._pending.pop(id).record_read(now_ms)
         if refused or peer.behind or count < len(items):
             self._count_some(part, versions, values, refused, now_ms)
         else:
@@ -164,7 +171,7 @@ class ScatteredRead:
         if now_ms >= self.deadline_ms:
             self._expire()
             return
-        due_ms, cut_off, slow = now_ms + RECHECK_MS, list[int](), list[int]()
+        due_ms, cut_off, slow = now_ms + RECHECK_MS, list[_PartId](), list[int]()
         for id, part in self._pending.items():
             if self.votes.keys().isdisjoint(part.items):
                 continue
@@ -174,8 +181,8 @@ class ScatteredRead:
             elif self._should_replace(part, now_ms):
                 part.is_overdue = True
                 slow += part.items
-            elif part.failover is not None:
-                due_ms = min(due_ms, part.failover.due_ms)
+            else:
+                due_ms = min(due_ms, part.due_ms)
         self._ask_replacements(slow + self._drop(cut_off, now_ms), now_ms)
         self._proceed(due_ms)
 
@@ -240,7 +247,7 @@ class ScatteredRead:
             items, versions = items[ITEMS_AT_ONCE_MAX:], versions[ITEMS_AT_ONCE_MAX:]
             id = self.id | len(self.parts) << ID_BITS
             self.parts.append(part)
-            self._pending[id] = part
+            self._pending[peer, id] = part
             keys = tuple(map(self._keys.__getitem__, part.items))
             request = self._format.pack(id, keys, part.brief, self._rings.epoch, is_repeat)
             peer.send_read(request, self.deadline_ms, now_ms)
@@ -347,16 +354,12 @@ class ScatteredRead:
             self._has_hedged = True
             hedging.hedges += 1
             return True
-        timer = part.failover = part.failover or FailoverTimer(
-            router,
-            peer,
-            part.sent_ms,
-            self.deadline_ms,
-            allowance_ms=2 * peer.rtt_ms,
-            size_ms=ITEM_ALLOWANCE_MS * len(part.items),
-            may_leave_early=True,
-        )
-        return timer.should_fail_over(router.slow_nodes.choose_alternative(peer), now_ms)
+        alternative = router.slow_nodes.choose_alternative(peer)
+        return part.should_fail_over(router, alternative, self._get_terms, now_ms)
+
+    def _get_terms(self, part: Any) -> FailoverTerms:
+        size_ms = ITEM_ALLOWANCE_MS * len(part.items)
+        return FailoverTerms(self.deadline_ms, 2 * part.peer.rtt_ms, size_ms)
 
     def _has_spare(self, part: _Part, now_ms: float) -> bool:
         """Return whether some open item has a responsive owner that has not been asked."""
@@ -380,17 +383,17 @@ class ScatteredRead:
         other = self._router.pick_any()
         return other is not None and not other.is_silent(now_ms)
 
-    def _abandon(self, ids: list[int], now_ms: float) -> None:
+    def _abandon(self, ids: list[_PartId], now_ms: float) -> None:
         self._ask_replacements(self._drop(ids, now_ms), now_ms)
         if not self.votes:
             self._calls.finish(self, True)
 
-    def _drop(self, ids: list[int], now_ms: float) -> list[int]:
+    def _drop(self, ids: list[_PartId], now_ms: float) -> list[int]:
         """Stop waiting for messages, and return their items."""
         items: list[int] = []
         for id in ids:
             part = self._pending.pop(id)
-            part.peer.release_slot(now_ms - part.sent_ms)
+            part.abandon_read(now_ms)
             items += part.items
         return items
 

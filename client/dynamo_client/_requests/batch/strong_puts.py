@@ -28,10 +28,11 @@ from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.retries import MARGIN_MS
 from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.strong.register import Verdict
-from dynamo.wire import Message
+from dynamo.wire import Link, Message
+from dynamo_client._cluster.attempt import Attempt
 from dynamo_client._cluster.failover_timer import (
     ITEM_ALLOWANCE_MS,
-    FailoverTimer,
+    FailoverTerms,
     is_early_retry_safe,
 )
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
@@ -46,7 +47,7 @@ WRITES_MIN: Final = 3
 
 _CONFLICT: Final = int(Verdict.CONFLICT)
 NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
-_NO_ANSWER: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
+_STALLED: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
 
 FirstOutcome: TypeAlias = StrongResponse | FirstAttempt | None
 """A write's verdict, its attempt that has none, or None if the node has not begun it."""
@@ -101,10 +102,10 @@ class StrongPutBatch:
         self._responses: list[Any] = []
         """Each write's StrongResponse or Failure, or None."""
         self._rows: list[tuple[bytes, bytes, int, bytes | None, OperationId, int]] = []
-        self._open = self._applied = 0
+        self._applied = 0
         self.progress: _Progress | None = None
-        self._sent_ms = self._progress_ms = 0.0
-        self._failover: FailoverTimer | None = None
+        self._attempt: Attempt | None = None
+        self._link: Link | None = None
 
     def add(self, index: int, write: RegisterWrite, operation: OperationId) -> int:
         """Add a write, and return their number."""
@@ -133,6 +134,8 @@ class StrongPutBatch:
         response = self._responses[at]
         if response is None:
             first = FirstAttempt(self._rows[at][4], self._peer, ending, False, self._view)
+            if ending is _STALLED:
+                return first._replace(pending=(self.id | (at + 1) << ITEM_ID_SHIFT, self._link))
             return first if ending.unknown else None
         if type(response) is Failure:
             return FirstAttempt(self._rows[at][4], self._peer, response, True, self._view)
@@ -140,15 +143,13 @@ class StrongPutBatch:
 
     def advance(self, now_ms: float) -> None:
         router, peer, count = self._router, self._peer, len(self._rows)
-        link = peer.link
+        link = self._link = peer.link
         may_send = now_ms < self.deadline_ms and peer.in_flight + count <= IN_FLIGHT_MAX
         if link is None or link.version < V_STRONG_BATCHES or not may_send:
             self._calls.finish(self, NOT_SENT)
             return
-        self._open, self._sent_ms, self._progress_ms = count, now_ms, now_ms
-        peer.in_flight += count - 1  # the node's limit counts writes
-        peer.record_request(now_ms)
-        peer.record_write_attempt(now_ms)
+        self._attempt = Attempt(peer, now_ms, router.allow_for_wan_ms(self._table), True)
+        self._attempt.add_slots(count - 1)  # the node's limit counts writes
         left_ms = self.deadline_ms - now_ms
         head = STRONG_PUTS, self.id, max(1, int(left_ms - MARGIN_MS)), router.view.ring.epoch
         link.send((*head, self._table.id, tuple(self._rows)))
@@ -164,54 +165,49 @@ class StrongPutBatch:
         if at < 0:  # a refusal of the whole, which may be about only one of the writes
             self._calls.finish(self, response)
             return
-        if self._responses[at] is not None:
+        attempt = self._attempt
+        if attempt is None or self._responses[at] is not None:
             return
-        self._responses[at], self._progress_ms = response, now_ms
-        self._failover = None
-        self._open -= 1
-        if message[0] == STRONG_RESPONSE and response.verdict != _CONFLICT:
-            self._applied += 1
-            peer.record_progress(now_ms, now_ms - self._sent_ms - self._calls.distance_ms)
-        peer.release_slot()
+        self._responses[at] = response
+        attempt.restart_timer(now_ms)
+        if message[0] == STRONG_RESPONSE:
+            self._applied += response.verdict != _CONFLICT
+            attempt.record_success(self._calls, now_ms)
+        else:
+            attempt.release_one()
         if self._waiters is not None and not self._waiters[at].done():
             self._waiters[at].set_result(self.find_outcome(at, None))
-        if self._open:
-            return
-        if message[0] == STRONG_RESPONSE:
-            peer.record_write_success()
-            took_ms = max(now_ms - self._sent_ms - self._router.allow_for_wan_ms(self._table), 0.0)
-            peer.on_slow(peer, took_ms)
-            self._calls.update_median(took_ms)
-        self._calls.finish(self, True)
+        if not attempt.slots:
+            self._calls.finish(self, True)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
         if peer is self._peer:
-            self._calls.finish(self, Failure(Code.NOT_SERVING, reason, unknown=self._open > 0))
+            is_sent = self._attempt is not None
+            self._calls.finish(self, Failure(Code.NOT_SERVING, reason, unknown=is_sent))
 
     def on_timer(self, now_ms: float) -> None:
         """Leave a node that has stopped answering the writes, as a single put would."""
-        if now_ms >= self.deadline_ms:
-            self._calls.finish(self, _NO_ANSWER._replace(unknown=self._open > 0))
-            return
-        router = self._router
-        timer = self._failover = self._failover or FailoverTimer(
-            router,
-            self._peer,
-            self._progress_ms,
-            self.deadline_ms,
-            allowance_ms=router.allow_for_wan_ms(self._table),
-            size_ms=ITEM_ALLOWANCE_MS * self._open,
-            may_leave_early=is_early_retry_safe(router, router.links.peers.values()),
-            requests=1 if self._waiters is None else self._open,
-        )
-        if timer.should_fail_over(router.slow_nodes.choose_alternative(self._peer), now_ms):
-            self._calls.finish(self, _NO_ANSWER)
+        router, attempt = self._router, self._attempt
+        alternative = router.slow_nodes.choose_alternative(self._peer)
+        if attempt is None or now_ms >= self.deadline_ms:
+            self._calls.finish(self, _STALLED._replace(unknown=attempt is not None))
+        elif attempt.should_fail_over(router, alternative, self._get_terms, now_ms):
+            self._calls.finish(self, _STALLED)
         else:
-            self._calls.wake(self, min(timer.due_ms, self.deadline_ms))
+            self._calls.wake(self, min(attempt.due_ms, self.deadline_ms))
+
+    def _get_terms(self, attempt: Attempt) -> FailoverTerms:
+        return FailoverTerms(
+            self.deadline_ms,
+            attempt.distance_ms,
+            ITEM_ALLOWANCE_MS * attempt.slots,
+            may_leave_early=is_early_retry_safe(self._router, self._router.links.peers.values()),
+            requests=1 if self._waiters is None else attempt.slots,
+        )
 
     def release(self) -> None:
-        for _ in range(self._open):
-            self._peer.release_slot()
+        if self._attempt is not None:
+            self._attempt.release()
         if self.progress is not None:
             self.progress.record_end(self._applied == len(self._rows))
 

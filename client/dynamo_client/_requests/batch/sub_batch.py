@@ -1,7 +1,8 @@
 """Sub-batches: the items of a batch that go to one coordinator in one message.
 
 Each has at most ITEMS_AT_ONCE_MAX items or about 1 MiB. A sub-batch does not fail over: if its node
-disconnects, is ejected or stalls it fails, and the batch retries its items.
+disconnects, is ejected or stalls it fails, and the batch retries its items. A busy item may refuse
+that retry as too old, so a sub-batch of puts can go on listening for its own response.
 """
 
 import asyncio
@@ -13,18 +14,18 @@ from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
 from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
 from dynamo.messages.registry import parse
 from dynamo.wire import Message
+from dynamo_client._cluster.attempt import Attempt, record_refusal
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.failover_timer import (
-    BYTE_ALLOWANCE_MS,
     ITEM_ALLOWANCE_MS,
-    FailoverTimer,
+    FailoverTerms,
+    compute_write_allowance_ms,
     could_outlive_ttl,
     is_early_retry_safe,
 )
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.scheduler import Future
-from dynamo_client._requests.coordinated import REJECTION_CODES
 
 IN_FLIGHT_ITEMS_MAX = 1024
 """Batch items that one client may have in flight at coordinators, matching the nodes' limit."""
@@ -33,22 +34,11 @@ IN_FLIGHT_ITEMS_MAX = 1024
 class SubBatch:
     """Resolves to the node's response or a `Failure`."""
 
-    __slots__ = (
-        "_calls",
-        "_distance_ms",
-        "_failover",
-        "_kind",
-        "_router",
-        "_sent_ms",
-        "_was_ejected",
-        "body",
-        "deadline_ms",
-        "future",
-        "id",
-        "items",
-        "peer",
-        "was_sent",
-    )
+    may_listen: bool = False
+    is_listening: bool = False
+    """Whether it has failed but stays open, with a new future, until its sender drops it."""
+    _attempt: Attempt | None = None
+    _was_ejected: bool = False
 
     def __init__(
         self,
@@ -64,13 +54,10 @@ class SubBatch:
         self.id = 0
         self.future: Future = router.calls.future()
         self._router = router
-        self._failover: FailoverTimer | None = None
         self._calls, self.peer, self.items = router.calls, peer, items
         self._kind = kind
         self.body, self.deadline_ms = body, deadline_ms
         self._distance_ms = distance_ms
-        self.was_sent = self._was_ejected = False
-        self._sent_ms = 0.0
 
     def advance(self, now_ms: float) -> None:
         if self.peer.link is None:
@@ -79,39 +66,27 @@ class SubBatch:
         if now_ms >= self.deadline_ms:
             self._fail(Code.DEADLINE_EXCEEDED, "timed out before it was sent")
             return
-        self.was_sent, self._was_ejected, self._sent_ms = True, self.peer.is_ejected, now_ms
-        self.peer.record_request(now_ms)
+        self._was_ejected = self.peer.is_ejected
+        self._attempt = Attempt(self.peer, now_ms, self._distance_ms, self._kind == BATCH_PUT)
         self.peer.link.send((self._kind, self.id, *self.body))
         left_ms = self.deadline_ms - now_ms
         self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 
     def on_response(self, peer: Peer, message: Message, now_ms: float) -> None:
-        parsed = parse(message)
+        last = parsed = parse(message)
         if isinstance(parsed, Failed):
             self._calls.finish(self, failure_of(parsed))
         elif isinstance(parsed, ReplicaRefused):
             self._calls.finish(self, Failure(Code.NOT_SERVING, parsed.cause))
-        elif message[0] == BATCH_RESPONSE and len(message[2]) == len(self.items):
-            if self._kind == BATCH_PUT:
-                peer.record_progress(now_ms, now_ms - self._sent_ms - self._distance_ms)
+        elif self._attempt and message[0] == BATCH_RESPONSE and len(message[2]) == len(self.items):
+            self._attempt.record_success(self._calls, now_ms)
             peer.answered_batch_ms = now_ms
-            peer.on_slow(peer, now_ms - self._sent_ms)
-            self._calls.update_median(now_ms - self._sent_ms - peer.rtt_ms)
             self._calls.finish(self, parsed)
+            last = parse(message[2][-1]) if self._kind == BATCH_PUT else parsed
         else:
             raise ProtocolViolation(f"unexpected response of kind {message[0]}")
-        if self._kind == BATCH_PUT:
-            self._note_refusal(
-                parse(message[2][-1]) if message[0] == BATCH_RESPONSE else parsed, now_ms
-            )
-
-    def _note_refusal(self, response: object, now_ms: float) -> None:
-        """Avoid a node that rejected the last write; it would otherwise look the least busy."""
-        if (
-            isinstance(response, Failed)
-            and (failure := failure_of(response)).code in REJECTION_CODES
-        ):
-            self.peer.record_write_rejection(now_ms, failure.retry_after_ms)
+        if isinstance(last, Failed):  # A node that refuses writes would look the least busy.
+            record_refusal(self._router, peer, failure_of(last), self._kind == BATCH_PUT, now_ms)
 
     def on_link_lost(self, peer: Peer, reason: str, now_ms: float) -> None:
         if peer is self.peer:
@@ -119,57 +94,57 @@ class SubBatch:
 
     def on_timer(self, now_ms: float) -> None:
         """Leave a stalled or newly ejected node. Each batch that it answers restarts the timer."""
-        peer, router = self.peer, self._router
-        timer = self._failover
-        if timer is None or timer.sent_ms < peer.answered_batch_ms:
-            timer = self._failover = self._start_failover_timer()
-        if (
-            now_ms >= self.deadline_ms
-            or (peer.is_ejected and not self._was_ejected)
-            or timer.should_fail_over(router.slow_nodes.choose_alternative(peer), now_ms)
-        ):
+        peer, router, attempt = self.peer, self._router, self._attempt
+        if self.is_listening and now_ms < self.deadline_ms:
+            return
+        if attempt is not None and attempt.timed_from_ms < peer.answered_batch_ms:
+            attempt.restart_timer(peer.answered_batch_ms)
+        alternative = router.slow_nodes.choose_alternative(peer)
+        if attempt is None or now_ms >= self.deadline_ms:
             self._fail(Code.DEADLINE_EXCEEDED, "no answer in time")
+        elif (peer.is_ejected and not self._was_ejected) or attempt.should_fail_over(
+            router, alternative, self._get_terms, now_ms
+        ):
+            self._leave()
         else:
-            self._calls.wake(self, min(self.deadline_ms, timer.due_ms))
+            self._calls.wake(self, min(self.deadline_ms, attempt.due_ms))
 
-    def _start_failover_timer(self) -> FailoverTimer:
+    def _leave(self) -> None:
+        failure = self._describe(Code.DEADLINE_EXCEEDED, "no answer in time")
+        if not self.may_listen or self.future.done():
+            self._calls.finish(self, failure)
+            return
+        self.future.set_result(failure)
+        self.future, self.is_listening = self._calls.future(), True
+        self._calls.wake(self, self.deadline_ms)
+
+    def _get_terms(self, attempt: Attempt) -> FailoverTerms:
         """A node that was chosen despite its ejection has no better replacement."""
-        router = self._router
-        size_ms = ITEM_ALLOWANCE_MS * len(self.items)
-        is_safe = True
+        size_ms, is_safe = ITEM_ALLOWANCE_MS * len(self.items), not self._was_ejected
         if self._kind == BATCH_PUT:
-            _, _, _, writes, *_ = self.body
-            size_ms += BYTE_ALLOWANCE_MS * sum([len(write[3] or b"") for write in writes])
-            is_safe = self._is_early_retry_safe()
-        return FailoverTimer(
-            router,
-            self.peer,
-            max(self._sent_ms, self.peer.answered_batch_ms),
-            self.deadline_ms,
-            allowance_ms=2 * self._distance_ms,
-            size_ms=size_ms,
-            may_leave_early=is_safe and not self._was_ejected,
-            abandons=True,
+            router, left_ms = self._router, self.deadline_ms - attempt.sent_ms
+            _, epoch, table_id, writes, *_ = self.body
+            table = router.view.tables.get(table_id)
+            is_safe &= table is not None and epoch == router.view.ring.epoch
+            is_safe &= is_early_retry_safe(router, router.links.peers.values())
+            for _, _, _, payload, _, _, ttl_ms in writes:
+                if table is not None:
+                    size_ms += compute_write_allowance_ms(table, payload)
+                    is_safe &= not could_outlive_ttl(table, ttl_ms, left_ms)
+        return FailoverTerms(
+            self.deadline_ms, 2 * self._distance_ms, size_ms, may_leave_early=is_safe, abandons=True
         )
 
-    def _is_early_retry_safe(self) -> bool:
-        router = self._router
-        _, epoch, table_id, writes, *_ = self.body
-        table = router.view.tables.get(table_id)
-        if table is None or epoch != router.view.ring.epoch:
-            return False
-        left_ms = self.deadline_ms - self._sent_ms
-        if any(could_outlive_ttl(table, ttl_ms, left_ms) for _, _, _, _, _, _, ttl_ms in writes):
-            return False
-        return is_early_retry_safe(router, router.links.peers.values())
-
     def release(self) -> None:
-        if self.was_sent:
-            self.peer.release_slot()
+        if self._attempt is not None:
+            self._attempt.release()
 
     def _fail(self, code: Code, cause: str) -> None:
+        self._calls.finish(self, self._describe(code, cause))
+
+    def _describe(self, code: Code, cause: str) -> Failure:
         causes = ((str(self.peer.node), cause),)
-        self._calls.finish(self, Failure(code, "", causes=causes, unknown=self.was_sent))
+        return Failure(code, "", causes=causes, unknown=self._attempt is not None)
 
 
 class SubBatchSender:
@@ -194,7 +169,7 @@ class SubBatchSender:
         for sub_batch in sub_batches:
             calls.begin(sub_batch, now_ms)
         try:
-            responses = [await sub_batch.future for sub_batch in sub_batches]
+            responses = [await future for future in [each.future for each in sub_batches]]
         except asyncio.CancelledError:
             for sub_batch in sub_batches:
                 calls.drop(sub_batch)

@@ -16,7 +16,7 @@ from dynamo.model import outliers
 from dynamo.model.types import Instant, NodeId
 from dynamo.wire import Link
 from dynamo_client import Database, connect
-from dynamo_client._cluster.failover_timer import FailoverTimer
+from dynamo_client._cluster.failover_timer import FailoverTerms, FailoverTimer
 
 KEYS = [f"k{number}" for number in range(30)]
 
@@ -171,7 +171,7 @@ async def test_only_a_silence_beyond_the_measured_latency_overdraws_the_budget(
     now_ms, calls.median_ms = calls.now_ms(), median_ms
     exhaust_retries(db)
     timer = FailoverTimer(
-        router, peers["n2"], now_ms - 500, now_ms + 500, allowance_ms=0, may_leave_early=True
+        router, peers["n2"], now_ms - 500, FailoverTerms(now_ms + 500, allowance_ms=0)
     )
     peers["n2"].waiting_since_ms = now_ms - 200
     peers["n1"].progress_ms = 0.0

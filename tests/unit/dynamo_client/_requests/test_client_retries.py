@@ -154,7 +154,8 @@ async def test_the_retry_budget_ends_retries_under_overload(
     answers = await asyncio.gather(*puts, return_exceptions=True)
     assert all(isinstance(answer, Overloaded) for answer in answers)
     probes = 2000 / PROBE_INTERVAL_MS * len(cluster.nodes)
-    assert len(cluster.requests(PUT)) <= 100 + 100 + 10 + probes
+    first_rounds, retries = 100 * len(cluster.nodes), calls.RETRY_BURST
+    assert len(cluster.requests(PUT)) <= first_rounds + retries + 10 + probes
 
 
 async def test_no_put_fails_while_one_node_is_full_and_the_budget_is_gone(

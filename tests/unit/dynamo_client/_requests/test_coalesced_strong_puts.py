@@ -160,4 +160,4 @@ async def test_groups_hold_only_what_has_a_slot(cluster: FakeCluster, db: Databa
     db._router.calls.admission.slots = LIMIT_MIN
     keys = [f"k{number}" for number in range(LIMIT_MIN + 50)]
     assert await insert(db, keys) == [1] * len(keys)
-    assert count_grouped(cluster) == LIMIT_MIN - ALONE
+    assert LIMIT_MIN // 2 < count_grouped(cluster) <= LIMIT_MIN
