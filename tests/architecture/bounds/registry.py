@@ -723,7 +723,7 @@ CLIENT: tuple[Bound, ...] = (
     Bound(
         "requests in flight per client and per node",
         ("dynamo_client._cluster.calls:OPEN_MAX", "dynamo_client._cluster.peer:IN_FLIGHT_MAX"),
-        "requests queue in order; those that could not finish in time fail with `Overloaded`",
+        "requests queue in order, or fail with `Overloaded` in an overload",
         "",
         "unit/dynamo_client/_cluster/test_calls.py::test_calls_beyond_the_limit_are_queued",
     ),

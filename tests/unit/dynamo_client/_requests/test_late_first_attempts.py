@@ -1,0 +1,48 @@
+"""A batch that has left a silent node still hears from it, because its retry may be too old."""
+
+import pytest
+from fake_cluster import fake_cluster, linked
+
+from dynamo.errors import Code, Failure
+from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
+from dynamo.messages.events import Received
+from dynamo.messages.kv import failed
+from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
+from dynamo_client import Write, connect
+from dynamo_client._cluster import calls, failover_timer
+
+TOO_OLD = Failure(Code.WRITE_TOO_OLD, "the item has forgotten ids this old")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("first", "retry"), [(BATCH_PUT, BATCH_PUT), (STRONG_PUTS, STRONG_PUT)])
+async def test_the_first_response_decides_a_write_whose_retry_is_too_old(
+    first: int, retry: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held, refused = [], []
+
+    def hold_or_refuse(node, link, message) -> None:
+        if not held:
+            held.append((node, Received(node.number(link), (message,))))
+            return
+        refusal = failed(message[1], TOO_OLD)
+        link.send((BATCH_RESPONSE, message[1], (refusal,) * 3) if retry == BATCH_PUT else refusal)
+        refused.append(message)
+        if len(refused) == (1 if retry == BATCH_PUT else 3):
+            held[0][0].feed_later(held[0][1])
+
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 25.0)
+    monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 50.0)
+    monkeypatch.setattr(failover_timer, "ABANDON_AFTER_MS", 50.0)
+    async with fake_cluster() as cluster, connect(cluster.seeds) as db:
+        await linked(db)
+        for node in cluster.nodes.values():
+            for kind in {first, retry}:
+                node.rule(kind, hold_or_refuse)
+        table = db.table("cart") if first == BATCH_PUT else db.strong("ledger")
+        writes = [Write("k", at, sort_key=str(at)) for at in range(3)]
+        results = await table.batch_put(writes, timeout_ms=5000)
+        assert refused
+        assert not [each for each in results if isinstance(each, Exception)]
+        assert not db._router.calls.in_flight - len(db._router.calls.long_polls)
+        assert [each.value async for each in table.query("k")] == [0, 1, 2]
