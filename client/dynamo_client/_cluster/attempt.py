@@ -48,26 +48,31 @@ class Attempt:
         return took_ms
 
     def record_success(self, calls: Calls, now_ms: float) -> None:
-        """Free a slot for a coordinator's success. The last one samples the node's latency."""
-        took_ms = max(now_ms - self.sent_ms - self.distance_ms, 0.0)
+        """End an attempt that a coordinator has served."""
+        peer, took_ms = self.peer, max(now_ms - self.sent_ms - self.distance_ms, 0.0)
         if self.is_write or self.distance_ms:  # the time says little about this node's reads
-            self.release_one()
+            self.slots = 0
+            peer.release_slot()
         else:
             self.record_read(now_ms)
         if self.is_write:
-            self.peer.record_write_success()
-            self.peer.record_progress(now_ms, took_ms)
-        if not self.slots:
-            calls.record_latency(self.peer, took_ms)
+            peer.record_write_success()
+            peer.record_progress(now_ms, took_ms)
+        calls.record_latency(peer, took_ms)
 
-    def release_one(self) -> None:
+    def record_part(self, is_served: bool, now_ms: float) -> None:
+        """Free the slot of one of several writes, and restart the timer."""
         self.slots -= 1
+        self._timer, self.timed_from_ms = None, now_ms
         self.peer.release_slot()
+        if is_served:
+            self.peer.record_progress(now_ms, now_ms - self.sent_ms - self.distance_ms)
 
     def release(self) -> None:
         """End the attempt without a sample of the node's latency."""
-        while self.slots:
-            self.release_one()
+        for _ in range(self.slots):
+            self.peer.release_slot()
+        self.slots = 0
 
     def abandon_read(self, now_ms: float) -> None:
         """End a read that has no answer yet, and so shows how slow the node is at least."""

@@ -169,12 +169,13 @@ class StrongPutBatch:
         if attempt is None or self._responses[at] is not None:
             return
         self._responses[at] = response
-        attempt.restart_timer(now_ms)
-        if message[0] == STRONG_RESPONSE:
-            self._applied += response.verdict != _CONFLICT
-            attempt.record_success(self._calls, now_ms)
+        is_served = message[0] == STRONG_RESPONSE
+        if is_served and response.verdict != _CONFLICT:
+            self._applied += 1
+        if attempt.slots > 1 or not is_served:
+            attempt.record_part(is_served, now_ms)
         else:
-            attempt.release_one()
+            attempt.record_success(self._calls, now_ms)
         if self._waiters is not None and not self._waiters[at].done():
             self._waiters[at].set_result(self.find_outcome(at, None))
         if not attempt.slots:

@@ -6,7 +6,7 @@ from fake_cluster import fake_cluster, linked
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
 from dynamo.messages.events import Received
-from dynamo.messages.kv import failed
+from dynamo.messages.kv import PUT, failed
 from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
 from dynamo_client import Write, connect
 from dynamo_client._cluster import calls, failover_timer
@@ -26,7 +26,9 @@ async def test_the_first_response_decides_a_write_whose_retry_is_too_old(
             held.append((node, Received(node.number(link), (message,))))
             return
         refusal = failed(message[1], TOO_OLD)
-        link.send((BATCH_RESPONSE, message[1], (refusal,) * 3) if retry == BATCH_PUT else refusal)
+        link.send(
+            (BATCH_RESPONSE, message[1], (refusal,) * 3) if message[0] == BATCH_PUT else refusal
+        )
         refused.append(message)
         if len(refused) == (1 if retry == BATCH_PUT else 3):
             held[0][0].feed_later(held[0][1])
@@ -37,7 +39,7 @@ async def test_the_first_response_decides_a_write_whose_retry_is_too_old(
     async with fake_cluster() as cluster, connect(cluster.seeds) as db:
         await linked(db)
         for node in cluster.nodes.values():
-            for kind in {first, retry}:
+            for kind in {first, retry, PUT}:
                 node.rule(kind, hold_or_refuse)
         table = db.table("cart") if first == BATCH_PUT else db.strong("ledger")
         writes = [Write("k", at, sort_key=str(at)) for at in range(3)]
