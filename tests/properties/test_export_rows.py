@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.records.expiry_times import NEVER
+from dynamo.toolkit.inputs.json_files import DEPTH_MAX
 from dynamo.toolkit.inputs.records import Record, read_records
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.toolkit.terminal import escape_controls
@@ -68,6 +69,13 @@ def test_a_value_is_exported_as_json_exactly_if_json_preserves_it(payload: bytes
     value = msgpack.unpackb(payload, strict_map_key=False)
     again = json.loads(json.dumps(value), parse_constant=str)
     assert (to_json_values([payload]) is not None) == (msgpack.packb(again) == payload)
+
+
+@pytest.mark.parametrize("depth", range(DEPTH_MAX - 3, DEPTH_MAX + 1))
+def test_a_value_too_deep_to_import_as_json_is_exported_as_bytes(depth: int) -> None:
+    row = Row(b"k", b"", (b"\x91" * (depth - 1) + b"\x90",))
+    assert ("values" in build_record(row)) == (depth + 2 <= DEPTH_MAX)
+    assert parse_line(format_line(row)) == row
 
 
 @pytest.mark.slow

@@ -1,9 +1,10 @@
-"""Exports and backups of every table kind have the bytes that release 0.8.0's command writes.
+"""Exports and backups of every table kind have the content that release 0.8.0's command writes.
 
 This needs the git history.
 """
 
 import os
+import zlib
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -53,13 +54,13 @@ async def fill(db: Database) -> None:
     await db.create_table("raw", conflict_rule="lww")
     for batch in range(LARGE_ITEMS // 500):
         await db.table("raw", RAW).batch_put(
-            [(f"{batch}-{n}", os.urandom(2000)) for n in range(500)]
+            [(f"{batch}-{n}", os.urandom(1000).hex().encode()) for n in range(500)]
         )
 
 
 def read_parts(location: Path) -> dict[str, bytes]:
     paths = [*location.glob("*/records.*"), *location.glob("*/index.*")]
-    return {path.name: path.read_bytes() for path in paths}
+    return {path.name: zlib.decompress(path.read_bytes()) for path in paths}
 
 
 async def test_the_files_are_the_same_and_the_backup_restores(tmp_path: Path) -> None:
@@ -69,11 +70,14 @@ async def test_the_files_are_the_same_and_the_backup_restores(tmp_path: Path) ->
     async with cluster, connect(cluster.seeds, timeout_ms=20_000) as db:
         await fill(db)
 
+        async def run_release(*words: str) -> None:
+            options = "-m", "dynamo_client.cli", "--seeds", cluster.seeds, "--timeout-ms", "20000"
+            command = await run(*build_python_command(release), *options, *words)
+            assert command.status == 0, command.all_output()
+
         async def write_both(*words: str) -> tuple[Path, Path]:
             old, new = (tmp_path / f"{version}-{words[1]}" for version in ("old", "new"))
-            options = "-m", "dynamo_client.cli", "--seeds", cluster.seeds, "--timeout-ms", "20000"
-            command = await run(*build_python_command(release), *options, *words, str(old))
-            assert command.status == 0, command.all_output()
+            await run_release(*words, str(old))
             assert (await dynamo(cluster.seeds, *words, new)).exit_code == 0
             return old, new
 
@@ -83,6 +87,7 @@ async def test_the_files_are_the_same_and_the_backup_restores(tmp_path: Path) ->
         old, new = await write_both("backup", "create")
         assert len(read_parts(old)) == 3
         assert read_parts(new) == read_parts(old)
+        await run_release("backup", "verify", str(new), "--trial")
     async with connect(Embedded(tmp_path / "target"), timeout_ms=20_000) as target:
         assert not (await backups.restore(target, new)).differing
         for table in TABLES:

@@ -27,6 +27,8 @@ from dynamo_client.transfer.progress import (
 from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.transactional import export_items
 
+_PAGES_AHEAD = 2
+"""Pages read while earlier ones are written. Raising it: more memory."""
 _STRONG_ATTEMPTS = 3
 """Reads of a strong item that changes between reading its value and its expiry."""
 
@@ -41,7 +43,7 @@ async def export_file(
     entries = reader.scan(after=recover_last_row(file) if resume else None)
     with open_export(file, resume=resume) as output:
         try:
-            async with read_ahead(_read_pages(entries), 1) as pages:
+            async with read_ahead(_read_pages(entries), _PAGES_AHEAD) as pages:
                 async for page in pages:
                     for first in range(0, len(page), CONCURRENT_ROWS):
                         await asyncio.sleep(0)  # lets the request for the next page go out

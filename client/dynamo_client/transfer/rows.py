@@ -22,7 +22,7 @@ import msgspec
 
 from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.records.expiry_times import NEVER
-from dynamo.toolkit.inputs.json_files import parse_json
+from dynamo.toolkit.inputs.json_files import check_json_depth, check_json_size, parse_json
 from dynamo.toolkit.inputs.records import Record, list_fields
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, is_dense_json
 from dynamo.toolkit.terminal import escape_controls
@@ -198,7 +198,11 @@ def _through_json(values: list[Any]) -> list[Any]:
 
     msgspec is faster than `json`, and writes what JSON lacks as other values instead of raising.
     """
-    return list(parse_json(msgspec.json.encode([values]).decode())[0])
+    text = msgspec.json.encode([values]).decode()
+    check_json_size(text)
+    record: list[list[Any]] = msgspec.json.decode(text)
+    check_json_depth(record, text)
+    return record[0]
 
 
 def _parse_expiries(field: object, siblings: int) -> tuple[int, ...]:

@@ -39,9 +39,14 @@ def parse_json(text: str | bytes, *, exact_numbers: bool = False) -> Any:
         value = json.loads(text, parse_float=_parse_decimal if exact_numbers else None)
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
+    check_json_depth(value, text)
+    return value
+
+
+def check_json_depth(value: Any, text: str | bytes) -> None:
+    """Raise ValueError if the value of a document is too deep for `parse_json`."""
     if isinstance(text, bytes) or text.count("[") + text.count("{") > DEPTH_MAX:
         _check_depth(value, len(text))
-    return value
 
 
 def check_json_size(text: str | bytes) -> None:

@@ -195,7 +195,7 @@ async def test_verify_records_damage_for_the_alert(
 ) -> None:
     await db.table("cart").put("key", "value")
     if has_checksum:
-        monkeypatch.setattr(streams.zlib, "compress", lambda *_, **__: b"garbage")
+        monkeypatch.setattr(streams, "_compress", lambda *_, **__: b"garbage")
     await backups.create_backup(db, tmp_path)
     if not has_checksum:
         flip_bit(tmp_path, "*/records.*")

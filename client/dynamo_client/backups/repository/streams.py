@@ -6,11 +6,11 @@ A part's file name is its associated data, so encrypted parts cannot be swapped.
 """
 
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
 from hashlib import sha256
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
-import msgpack
 import msgspec
 
 from dynamo.encryption.keyring import Keyring
@@ -25,11 +25,19 @@ PART_BYTES = 4 << 20
 ROW_OVERHEAD_BYTES = 128
 """About the memory that a buffered row needs besides its content."""
 SAMPLES, SAMPLE_BYTES = 4, 32 << 10
-"""What is compressed of a large part to find out whether the rest is worth it."""
+"""What is compressed of a large part to find out how to compress the rest."""
+FRAMED_ABOVE = 0.95
+"""A part that would keep more than this share of its size is only framed."""
+UNMATCHED_ABOVE = 7 / 8
+"""The same for the search for repetitions, which takes over half of the time. It gains little on
+hexadecimal or base64 text. Lowering it: faster backups with larger files."""
+MEMORY_LEVEL = 9
+"""zlib's highest, and fastest."""
 REMOVED = b""
 
 Row = tuple[ItemKey, bytes]
 
+_encode_rows = msgspec.msgpack.encode
 _decode_rows = msgspec.msgpack.Decoder(
     Annotated[list[Row], msgspec.Meta(max_length=FILE_ROWS_MAX)]
 ).decode
@@ -90,7 +98,7 @@ class StreamWriter:
         if not self._rows:
             return
         number = self._first_number + len(self.parts)
-        file, content = part_file(self._stream, number), _compress(msgpack.packb(self._rows))
+        file, content = part_file(self._stream, number), _compress(_encode_rows(self._rows))
         if self._keyring is not None:
             content = self._keyring.encrypt(content, file.encode())
         self._location.write(file, content)
@@ -101,13 +109,32 @@ class StreamWriter:
 
 
 def _compress(data: bytes) -> bytes:
-    """Only frame data that would shrink by under 5 %, because zlib is slowest on such data."""
-    if len(data) > 8 * SAMPLES * SAMPLE_BYTES:
-        starts = range(0, len(data), len(data) // SAMPLES)
-        sample = b"".join(data[start : start + SAMPLE_BYTES] for start in starts)
-        if len(zlib.compress(sample, level=1)) > 0.95 * len(sample):
-            return zlib.compress(data, level=0)
-    return zlib.compress(data, level=1)
+    """Skip the steps that gain little on a sample, because zlib is slowest on such data."""
+    if len(data) <= 8 * SAMPLES * SAMPLE_BYTES:
+        return _deflate(data)
+    starts = range(0, len(data), len(data) // SAMPLES)
+    sample = b"".join(data[start : start + SAMPLE_BYTES] for start in starts)
+    smallest = len(_deflate(sample))
+    if smallest > FRAMED_ABOVE * len(sample):
+        return zlib.compress(data, level=0)
+    if smallest > UNMATCHED_ABOVE * len(_deflate(sample, zlib.Z_HUFFMAN_ONLY)):
+        return _deflate(data, zlib.Z_HUFFMAN_ONLY)
+    return _deflate(data)
+
+
+def _deflate(data: bytes, strategy: int = zlib.Z_DEFAULT_STRATEGY) -> bytes:
+    compressor = _find_compressor()(memLevel=MEMORY_LEVEL, strategy=strategy)
+    return b"".join((compressor.compress(data), compressor.flush()))
+
+
+@cache
+def _find_compressor() -> Callable[..., Any]:
+    """Level 2 of zlib-ng compresses as well as level 1 of zlib, and faster."""
+    try:
+        from zlib_ng import zlib_ng
+    except ImportError:  # It comes with the extras `embedded` and `node`.
+        return partial(zlib.compressobj, 1)
+    return partial(zlib_ng.compressobj, 2)
 
 
 def read_part(location: Location, file: str, part: Part) -> bytes:
