@@ -42,12 +42,19 @@ class Puts(Requests):
         The context is empty if the response was lost and only the outcome could be recovered.
         `previous` is the operation id of an attempt in a batch, and whether it may have applied.
         """
+        deadline_ms = time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms)
+        if (
+            self._calls.early_rejections
+            and previous is None
+            and self._calls.sheds_early(deadline_ms)
+        ):
+            raise Overloaded(SHED)
         place = self.place(handle.table, key, sort_key, handle.strict)
         payload = None if value is REMOVED else encode_value(handle.codec, value)
         self.check(place, payload)
         put = PutAttempt(
             payload=payload,
-            deadline_ms=time_limit.deadline_ms or self.deadline_ms(time_limit.timeout_ms),
+            deadline_ms=deadline_ms,
             context=None if context is None else as_context(context),
             ttl_ms=0 if handle.ttl is None else _encode_ttl(handle.ttl),
             w=0 if w is None else as_quorum("W", w, place.table),
@@ -57,8 +64,6 @@ class Puts(Requests):
             return self._send(handle, place, put._replace(operation=operation, is_open=is_open))
         if self._bulk.running:
             self._bulk.note_other_request()
-        if self._calls.early_rejections and self._calls.sheds_early(put.deadline_ms):
-            raise Overloaded(SHED)
         return self._send(handle, place, put)
 
     async def _send(self, handle: TableHandle, place: ItemLocation, put: PutAttempt) -> bytes:
