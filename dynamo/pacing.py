@@ -21,6 +21,9 @@ STEP_MS, IDLE_STEP_MS = 2.0, 20.0
 shortens the wait of a request that arrives during a step."""
 WAIT_MS = 2.5
 """The mean wait behind steps that requests may have. Raising it favours jobs over clients."""
+CROWD_REQUESTS, CROWD_WEIGHT = 3, 16.0
+"""A wait counts once for each this many requests that arrive together, up to this weight. Under a
+heavy load, a step delays more requests rather than each for longer, and so costs throughput."""
 INTERVAL_MS = 250.0
 """Raising it reacts later; lowering it leaves too few samples."""
 INCREASE = 1 / 8
@@ -42,8 +45,9 @@ class Pace(NamedTuple):
     share_min: float = 0.0
     """The lowest share to which it is slowed."""
     duty: float = 1.0
-    """The fraction of the time for which it runs at the full share. Above 1, it pauses only at a
-    share below 1 / duty."""
+    idle_duty: float = 1.0
+    """The fraction of the time for which it runs at the full share, beside clients and without any.
+    Above 1, it pauses only at a share below 1 / duty."""
     pause_ms_max: float = 1000.0
 
 
@@ -66,7 +70,7 @@ class Governor:
         """Count clients' requests that arrived together, and waited for the event loop."""
         self.refresh(now_ms)
         self._requests, self._samples = self._requests + count, self._samples + 1
-        self._waited_ms += waited_ms
+        self._waited_ms += waited_ms * min(max(count / CROWD_REQUESTS, 1.0), CROWD_WEIGHT)
         self.has_clients = self.has_clients or self._requests >= REQUESTS_MIN
         self.sample_ms = now_ms + SAMPLE_MS
 
@@ -94,10 +98,13 @@ class Governor:
         """Return the fraction of its full speed at which a kind of work may run."""
         return max(self.share, pace.share_min)
 
+    def find_duty(self, pace: Pace) -> float:
+        """Return the fraction of the time that a kind of work may take."""
+        return min(pace.duty * self.find_share(pace), 1.0) if self.has_clients else pace.idle_duty
+
     def find_pause_ms(self, pace: Pace, took_ms: float) -> float:
         """Return the pause after a step that took this long."""
-        duty = min(pace.duty * self.find_share(pace), 1.0)
-        return min(took_ms * (1 / duty - 1), pace.pause_ms_max)
+        return min(took_ms * (1 / self.find_duty(pace) - 1), pace.pause_ms_max)
 
 
 class Job:
@@ -120,7 +127,7 @@ class Job:
         A message can start a step during a pause. What is left of the pause then shortens the step.
         """
         governor, began_ms = self.governor, self.governor.read_clock_ms()
-        owed_ms = max(self.resume_ms - now_ms, 0.0) * governor.find_share(self.pace)
+        owed_ms = max(self.resume_ms - now_ms, 0.0) * governor.find_duty(self.pace)
         self._ends_ms = began_ms + (STEP_MS if governor.has_clients else IDLE_STEP_MS) - owed_ms
         result = step(*arguments)
         took_ms, self._ends_ms = governor.read_clock_ms() - began_ms, inf

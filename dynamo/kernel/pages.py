@@ -27,7 +27,7 @@ from dynamo.strong.acceptor_store import AcceptorStore
 from dynamo.strong.gc.copies import RegisterCopies
 from dynamo.strong.gc.floors import FLOORS_ROW, VERIFIED_FLOORS_ROW
 
-SLICE_ROWS = 32
+SLICE_ROWS = 64
 """Rows merged between two checks for the end of the step. Each slice has a fixed cost."""
 _HEADER_ROWS = (VECTORS_ROW, VERIFIED_FLOORS_ROW, FLOORS_ROW)
 

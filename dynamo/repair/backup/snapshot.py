@@ -85,7 +85,8 @@ class _View:
 
 
 class SnapshotService(PacedComponent):
-    pace = Pace("snapshot")
+    pace = Pace("snapshot", duty=0.25)
+    """A backup reads on all nodes at once, so no quorum avoids its steps."""
 
     def __init__(
         self,

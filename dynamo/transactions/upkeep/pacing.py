@@ -27,7 +27,7 @@ STEPS_MAX = 64
 TURN_ITEMS = 16
 """Items checked locally between two turns of the event loop, by a job that keeps up."""
 DOUBLING_MS, DOUBLINGS = 500.0, 6
-LATENCY_FACTOR = 2.4
+LATENCY_FACTOR = 2.0
 """Raising it builds an index sooner beside clients, and raises their p99."""
 PROBE_INTERVAL_MS, PROBE_MS = 2000, 150
 """How often and for how long steps run singly. All nodes do so at the same cluster time, or each
@@ -50,8 +50,8 @@ BACKFILL = Batches(Pace(duty=16.0), 32)
 """Queries wait for a backfill, so it pauses only if smaller batches have not helped."""
 DISTANT_BACKFILL = Batches(Pace(), 32)
 """A backfill across regions runs many batches at once, so it needs the pauses sooner."""
-LOCAL_SCAN = Batches(Pace(share_min=0.1, duty=0.5), 64, 16)
-GARBAGE = Batches(Pace(duty=0.05), 16)
+LOCAL_SCAN = Batches(Pace(share_min=0.1, duty=0.5, idle_duty=0.5), 64, 16)
+GARBAGE = Batches(Pace(duty=0.05, idle_duty=0.05), 16)
 """The search for garbage. Where a sweep finds much of it, it goes on at the pace of DUE_ITEMS."""
 
 

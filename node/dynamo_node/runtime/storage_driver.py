@@ -20,7 +20,7 @@ import structlog
 
 from dynamo.errors import StorageFailed
 from dynamo.metrics import Metrics
-from dynamo.pacing import Governor
+from dynamo.pacing import IDLE_STEP_MS, Governor
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.files import DiskFull
 from dynamo.storage.port import Engine, WriteGroup
@@ -177,7 +177,8 @@ class StorageDriver:
                 await self._run_slice(piece)
                 now, figures = time.perf_counter(), self._engine.figures()
                 worked_s += now - slice_started
-                self.governor.record_work((now - slice_started) * 1000)
+                # A longer slice waits for the disk, and holds no lock that requests need.
+                self.governor.record_work(min((now - slice_started) * 1000, IDLE_STEP_MS))
                 allowed = self.governor.share if self.governor.has_clients else None
                 share = choose_pause_share(first, figures, now - started, allowed, worked_s)
                 if share and not self.is_closing:

@@ -18,11 +18,11 @@ class Load:
     def __init__(self, share_min=SHARE_MIN):
         self.governor, self.now_ms = Governor(share_min), 0.0
 
-    def run(self, ms, waited_ms, worked):
+    def run(self, ms, waited_ms, worked, together=1):
         for _ in range(int(ms) // 10):
             self.now_ms += 10
             self.governor.record_work(10 * worked)
-            self.governor.record_requests(1, waited_ms, self.now_ms)
+            self.governor.record_requests(together, waited_ms, self.now_ms)
         return self.governor.share
 
 
@@ -49,6 +49,17 @@ def test_the_share_settles_where_requests_wait_as_long_as_they_may(waited_ms):
     for _ in range(40):
         load.run(INTERVAL_MS, waited_ms, worked=load.governor.share)
     assert load.governor.share * waited_ms == pytest.approx(WAIT_MS, rel=0.4)
+
+
+@pytest.mark.parametrize("together", [2, 32])
+def test_a_job_gives_way_to_a_spike_in_which_each_request_waits_briefly(together):
+    share = Load().run(1000, waited_ms=3, worked=0.2, together=together)
+    assert share <= 0.5 if together == 32 else share == 1
+
+
+@pytest.mark.parametrize(("governor", "pause_ms"), [(FixedGovernor, 3), (Governor, 0)])
+def test_a_duty_applies_only_beside_clients(governor, pause_ms):
+    assert governor().find_pause_ms(Pace(duty=0.25), 1) == pause_ms
 
 
 def test_a_minimum_of_one_disables_the_governor():

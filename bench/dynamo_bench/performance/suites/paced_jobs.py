@@ -213,8 +213,15 @@ class _Work:
         return self._wait_until_repaired
 
     async def _run_command(self, *arguments: str) -> None:
-        """Run `dynamo` in a process of its own, so that it cannot delay the load's event loop."""
-        command = *python_command("dynamo_client.cli"), "--seeds", self._seeds, *arguments
+        """Run `dynamo` at the lowest CPU priority, as if it were on another machine."""
+        command = (
+            "nice",
+            "-n19",
+            *python_command("dynamo_client.cli"),
+            "--seeds",
+            self._seeds,
+            *arguments,
+        )
         process = await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=PIPE)
         try:
             _, errors = await process.communicate()
