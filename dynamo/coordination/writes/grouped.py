@@ -27,7 +27,12 @@ from dynamo.coordination.writes.record_builder import (
     check_put,
 )
 from dynamo.errors import Code, Failure
-from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
+from dynamo.messages.batch import (
+    BYTES_AT_ONCE_TARGET,
+    ITEMS_AT_ONCE_MAX,
+    REPLICA_PUTS,
+    ReplicaPuts,
+)
 from dynamo.messages.events import Broadcast, Source
 from dynamo.messages.factories import put_response, send
 from dynamo.messages.kv import Put, failed
@@ -141,7 +146,7 @@ class GroupedPuts:
         payer, healthy = self._payer(batch), (state.peers.up - state.peers.silent) | {state.me}
         group = _Group(self._ids.next(), batch, needed, now_ms, until_ms)
         for put in puts:
-            if group.size > BYTES_AT_ONCE_TARGET:
+            if group.size > BYTES_AT_ONCE_TARGET or len(group.items) == ITEMS_AT_ONCE_MAX:
                 self._replicate(group, results)
                 group = _Group(self._ids.next(), batch, needed, now_ms, until_ms)
             partition, key = state.place(put.table, put.key, put.sort_key)
