@@ -51,8 +51,8 @@ class Limits:
     """Largest record that a put may create, including siblings; replica merges are exempt. Raising
     it needs larger frames; lowering it rejects puts to keys with many siblings."""
     operations_max: int = 64
-    """Operation ids kept per record for deduplication. Raising it costs about 30 bytes per id;
-    lowering it makes retries on a hot key return `unknown` sooner."""
+    """Operation ids that a record usually keeps for deduplication. Raising it costs about 30 bytes
+    per id; lowering it makes retries on a hot key return `unknown` sooner."""
     retry_window_ms: int = 10_000
     """How long a retried write is deduplicated. Raising it keeps ids longer; lowering it makes late
     retries return `unknown`."""

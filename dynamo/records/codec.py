@@ -15,6 +15,7 @@ has a fixed offset, so Merkle trees need not decode records (dynamo.records.fing
 """
 
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 import mmh3
@@ -24,7 +25,7 @@ from msgspec.msgpack import Encoder
 from dynamo.errors import CorruptData, InvalidContext, reraise_interrupt
 from dynamo.model.causal_history import COUNTER_INFINITY, NO_GAPS, History
 from dynamo.model.table_config import ConflictRule
-from dynamo.model.types import ItemKey, OperationId
+from dynamo.model.types import Actor, ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries
 from dynamo.records.markers import is_marker
@@ -80,6 +81,24 @@ def encode_record(record: Record) -> bytes:
             (RETRIED_FORMAT, mark, vector, known, floor, operations, retried, values)
         )
     return pack_record((RECORD_FORMAT, mark, vector, known, floor, operations, values))
+
+
+def pack_lasting(
+    history: History,
+    dots: Sequence[tuple[Actor, int]],
+    floor: int,
+    operations: object,
+    retried: tuple[OperationId, ...],
+    values: object,
+) -> bytes:
+    """Like `encode_record` without expiries, given the sorted dots. Parts may be packed already."""
+    vector, gaps = history
+    known = sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots
+    head = vector, gaps or None, floor, operations
+    if retried:
+        mark = hash_version((*known, retried))
+        return pack_record((RETRIED_FORMAT, mark, *head, retried, values))
+    return pack_record((RECORD_FORMAT, hash_version(known), *head, values))
 
 
 def pack_record(fields: tuple[object, ...]) -> bytes:

@@ -12,16 +12,17 @@ from dynamo.records.codec import (
     MARK_AT,
     MARK_BYTES,
     RECORD_FORMAT,
+    RETRIED_FORMAT,
     has_valid_gaps,
 )
 from dynamo.records.expiry_times import NO_EXPIRIES
 from dynamo.records.record import Record
-from dynamo.records.shapes import decode_expiring, decode_plain
+from dynamo.records.shapes import decode_expiring, decode_plain, decode_retried
 from dynamo.util.tuples import new_tuple
 
 
 class Columns(NamedTuple):
-    """A record without retry marks, whose values have distinct ids and all the same expiry."""
+    """A record whose values all have the same expiry."""
 
     record: Record
     """Its values are plain tuples, which have the fields of `Value` but not their names."""
@@ -39,22 +40,24 @@ def decode_columns(data: bytes) -> Columns | None:
         form, body, retried = data[DIGEST_BYTES + 1], data[DIGEST_BYTES:], ()
         if form == RECORD_FORMAT:
             _, mark, vector, gaps, floor, retired, values = decode_plain(body)
+        elif form == RETRIED_FORMAT:
+            _, mark, vector, gaps, floor, retired, retried, values = decode_retried(body)
         elif form == EXPIRING_FORMAT:
             _, mark, vector, gaps, floor, retired, retried, expiries, values = decode_expiring(body)
         else:
             return None
     except (DecodeError, IndexError, UnicodeDecodeError, RecursionError):
         return None
-    if retried or not values or data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
+    if not values or data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
         return None
     actors, counters, stamps, operations, payloads = zip(*values, strict=True)
-    history, live = new_tuple(History, (vector, gaps or NO_GAPS)), set(operations)
-    if len(live) < len(values) or (gaps and not has_valid_gaps(history)):
+    history = new_tuple(History, (vector, gaps or NO_GAPS))
+    if gaps and not has_valid_gaps(history):
         return None
-    if expiries and (expiries.keys() != live or len(set(expiries.values())) > 1):
+    if expiries and (expiries.keys() != set(operations) or len(set(expiries.values())) > 1):
         return None
     for actor, counter, _, _, _ in values:
         if counter > vector.get(actor, 0):
             return None
-    record = new_tuple(Record, (history, floor, retired, values, (), expiries))
+    record = new_tuple(Record, (history, floor, retired, values, retried, expiries))
     return new_tuple(Columns, (record, actors, counters, stamps, operations, payloads))

@@ -4,7 +4,8 @@
     [vector + dot, floor, ids + old id, (new value)]     ids and old payload are not decoded
 
 Invariant: the record and context equal those of the general path, byte for byte. Siblings, gaps,
-retries, expiries and deletes always take the general path.
+retries, expiries and deletes always take the general path. So does the pruning of a record with
+retry marks, which is due at one write in PRUNE_EVERY.
 
 See design/performance.md#the-fast-path-for-overwrites.
 """
@@ -14,14 +15,16 @@ from typing import Any, Final
 from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
+from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, ItemKey, OperationId
 from dynamo.records.codec import (
     DIGEST_BYTES,
     RECORD_FORMAT,
-    hash_version,
+    RETRIED_FORMAT,
     pack_context,
-    pack_record,
+    pack_lasting,
 )
+from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import (
     OPERATION_BYTES,
     OVERWRITTEN,
@@ -29,31 +32,41 @@ from dynamo.records.record import (
     count_prunable,
     is_prune_due,
     operation_stamp,
+    outdates_mark,
 )
+from dynamo.util.tuples import new_tuple
 
 _PLAIN_HEADER: Final = bytes((0x97, RECORD_FORMAT))
 """The bytes after the digest in a record without retry marks or expiries."""
+_MARKED_HEADER: Final = bytes((0x98, RETRIED_FORMAT))
 _ID: Final = bytes((0xC4, OPERATION_BYTES))
 _OVERWRITTEN: Final = bytes((OVERWRITTEN,))
 _ENTRY_BYTES: Final = OPERATION_BYTES + 3
 """The size of one packed operation: header, id and state."""
-_SHAPE: Final[Any] = tuple[
-    int, Raw, dict[str, int], None, int, Raw, tuple[tuple[Raw, Raw, int, bytes, Raw]]
-]
-_decode: Final = Decoder(_SHAPE).decode
+_SOLE: Final[Any] = tuple[tuple[Raw, Raw, int, bytes, Raw]]
+_PLAIN: Final[Any] = tuple[int, Raw, dict[str, int], None, int, Raw, _SOLE]
+_MARKED: Final[Any] = tuple[int, Raw, dict[str, int], None, int, Raw, tuple[bytes, ...], _SOLE]
+_decode_plain: Final = Decoder(_PLAIN).decode
+_decode_marked: Final = Decoder(_MARKED).decode
 
 
 class SingleValueRecord:
     """A partly decoded record with one value and no gaps. `overwrite` mutates it."""
 
-    __slots__ = ("_floor", "_ids", "_operation", "stamp", "vector")
+    __slots__ = ("_floor", "_ids", "_operation", "retried", "stamp", "vector")
 
     def __init__(
-        self, vector: dict[Actor, int], floor: int, ids: bytes, stamp: int, operation: OperationId
+        self,
+        vector: dict[Actor, int],
+        floor: int,
+        ids: bytes,
+        retried: tuple[OperationId, ...],
+        stamp: int,
+        operation: OperationId,
     ) -> None:
         """`ids` holds the packed operations; `stamp` and `operation` belong to the value."""
         self.vector, self._floor, self._ids = vector, floor, ids
-        self.stamp, self._operation = stamp, operation
+        self.retried, self.stamp, self._operation = retried, stamp, operation
 
     def context(self, item: ItemKey) -> bytes:
         """Return the context that covers this record."""
@@ -67,28 +80,40 @@ class SingleValueRecord:
             and operation_stamp(operation) > self._floor
         )
 
+    def keeps_ids(self, operation: OperationId, window: RetryWindow) -> bool:
+        """Return whether the overwrite of a record with marks certainly drops no id or mark."""
+        unmarked = len(self._ids) // _ENTRY_BYTES + 1 - len(self.retried)
+        is_due = is_prune_due(unmarked, window) or outdates_mark(operation, self.retried)
+        return not is_due and not is_keyed(operation)
+
     def is_older_than(self, operation: OperationId) -> bool:
         """Return whether the value loses by `lww` to this operation, written without a context."""
         return self.stamp < operation_stamp(operation)
 
     def overwrite(
-        self, value: tuple[Actor, int, int, OperationId, bytes], window: RetryWindow
+        self,
+        value: tuple[Actor, int, int, OperationId, bytes],
+        window: RetryWindow,
+        keeps_recent: bool,
     ) -> bytes:
-        """Replace the value, given the fields of a `Value`, and return the encoded record."""
+        """Replace the value, given the fields of a `Value`, and return the encoded record.
+
+        If the record has marks, `keeps_ids` must hold. `count_prunable` explains `keeps_recent`.
+        """
         actor, counter, stamp, operation, _ = value
         self._ids += _ID + self._operation + _OVERWRITTEN
-        if is_prune_due(count := len(self._ids) // _ENTRY_BYTES, window):
-            count -= self._prune_ids(window)
+        if is_prune_due(count := len(self._ids) // _ENTRY_BYTES, window) and not self.retried:
+            count -= self._prune_ids(window, keeps_recent)
         self.vector[actor], self.stamp, self._operation = counter, stamp, operation
-        mark = hash_version((sorted(self.vector.items()), None, ((actor, counter),)))
+        history = new_tuple(History, (self.vector, NO_GAPS))
         ids = Raw(_map_header(count) + self._ids)
-        return pack_record((RECORD_FORMAT, mark, self.vector, None, self._floor, ids, (value,)))
+        return pack_lasting(history, ((actor, counter),), self._floor, ids, self.retried, (value,))
 
-    def _prune_ids(self, window: RetryWindow) -> int:
+    def _prune_ids(self, window: RetryWindow, keeps_recent: bool) -> int:
         """Drop the oldest ids, and count them. The state byte affects neither order nor stamp."""
         ids, starts = self._ids, range(0, len(self._ids), _ENTRY_BYTES)
         ordered = sorted([OperationId(ids[at + len(_ID) : at + _ENTRY_BYTES]) for at in starts])
-        cut = count_prunable(ordered, operation_stamp(ordered[-1]), window)
+        cut = count_prunable(ordered, operation_stamp(ordered[-1]), window, keeps_recent)
         if cut:
             self._floor = max(self._floor, operation_stamp(ordered[cut - 1]))
             self._ids = _ID.join([b"", *ordered[cut:]])
@@ -97,17 +122,21 @@ class SingleValueRecord:
 
 def decode_single_value(data: bytes) -> SingleValueRecord | None:
     """Partly decode a record, or return None if it needs the general path."""
-    if not data.startswith(_PLAIN_HEADER, DIGEST_BYTES):
-        return None
+    retried: tuple[OperationId, ...] = ()
     try:
-        _, _, vector, _, floor, raw, ((_, _, stamp, operation, _),) = _decode(data[DIGEST_BYTES:])
+        if data.startswith(_PLAIN_HEADER, DIGEST_BYTES):
+            _, _, vector, _, floor, raw, values = _decode_plain(data[DIGEST_BYTES:])
+        elif data.startswith(_MARKED_HEADER, DIGEST_BYTES):
+            _, _, vector, _, floor, raw, retried, values = _decode_marked(data[DIGEST_BYTES:])
+        else:
+            return None
     except (DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    packed = bytes(raw)
+    packed, ((_, _, stamp, operation, _),) = bytes(raw), values
     count, header_bytes = divmod(len(packed), _ENTRY_BYTES)
     if packed[:header_bytes] != _map_header(count) or packed.find(operation) >= 0:
         return None
-    return SingleValueRecord(vector, floor, packed[header_bytes:], stamp, operation)
+    return SingleValueRecord(vector, floor, packed[header_bytes:], retried, stamp, operation)
 
 
 def _map_header(count: int) -> bytes:

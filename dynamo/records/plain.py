@@ -1,4 +1,4 @@
-"""A quick decoder for readers of the commonest record: one value, no gaps, retries or expiries.
+"""A quick decoder for readers of the commonest record: one value, no gaps or expiries.
 
 It skips the operation ids, which only a merge needs. This module stays uncompiled, because msgspec
 reads its annotations.
@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal
 from msgspec import DecodeError, Meta, Raw, Struct
 from msgspec.msgpack import Decoder
 
-from dynamo.records.codec import DIGEST_BYTES, decode_record
+from dynamo.records.codec import DIGEST_BYTES, RETRIED_FORMAT, decode_record
 from dynamo.records.record import OPERATION_BYTES, Record
 
 _Counter = Annotated[int, Meta(ge=1)]
@@ -38,13 +38,20 @@ class PlainRecord(Struct, array_like=True, forbid_unknown_fields=True, gc=False)
 
 
 _decode: Final = Decoder(PlainRecord).decode
+_decode_marked: Final = Decoder(
+    tuple[Literal[3], Raw, dict[str, _Counter], None, int, Raw, Raw, tuple[PlainValue]]
+).decode
 
 
 def decode_for_reading(data: bytes) -> Record | PlainRecord:
     """Decode a record that will not be merged or written. Raises CorruptData."""
     try:
-        record = _decode(data[DIGEST_BYTES:])
-    except (DecodeError, UnicodeDecodeError, RecursionError):
+        if data[DIGEST_BYTES + 1] == RETRIED_FORMAT:
+            _, mark, vector, gaps, floor, ids, _, values = _decode_marked(data[DIGEST_BYTES:])
+            record = PlainRecord(2, mark, vector, gaps, floor, ids, values)
+        else:
+            record = _decode(data[DIGEST_BYTES:])
+    except (DecodeError, IndexError, UnicodeDecodeError, RecursionError):
         return decode_record(data)
     (value,) = record.values
     # The vector becomes the reader's context, which must cover the value.

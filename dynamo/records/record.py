@@ -17,11 +17,14 @@ ids of replaced values are kept for a bounded window; a retry at or below the lo
 
 A partitioned coordinator can deliver its attempt much later, when only the id shows that the value
 was replaced. Retried ids therefore have a separate, longer window
-(design/retries.md#marked-retries).
+(design/retries.md#marked-retries). A retry also widens the ordinary window for a moment
+(design/retries.md#busy-items).
 """
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from itertools import filterfalse
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -63,6 +66,14 @@ RETRIED_MAX: Final = 256
 after a partition; lowering it: smaller records when clients retry often."""
 RETRIED_MS: Final = 3_600_000
 """How long retried ids are kept, measured against the item's newest operation."""
+CONTENDED_FACTOR: Final = 4
+RECENT_MS: Final = 100
+"""An item keeps so many times more ids while they are this recent, because their callers may still
+be waiting. Raising them enlarges a busy item; lowering them leaves more outcomes unknown."""
+RETRIED_FACTOR: Final = 16
+WIDENED_MS: Final = 1000
+"""For this long after a retry's first attempt, an item keeps so many times more ids. Raising them
+enlarges a busy item after a failover; lowering them leaves more outcomes unknown."""
 
 
 class Value(NamedTuple):
@@ -161,7 +172,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         )
         if rule == "lww" and len(values) > 1:
             expiries = _extend_earlier_attempts(values, expiries)
-    joined = prune_ids(history, floor, retired, values, window, retried, expiries)
+    joined = prune_ids(history, floor, retired, values, window, retried, expiries, rule != "lww")
     return joined if rule == "crdt" else restore_payloads(joined)
 
 
@@ -311,7 +322,7 @@ def apply_write(
         expiries = {**expiries, value.operation: expires_ms}
     if expiries and not (len(kept) == len(expiries) == 1 and kept[0].operation in expiries):
         expiries = filter_expiries(expiries, _operation_ids(kept)) if kept else NO_EXPIRIES
-    return prune_ids(history, floor, retired, tuple(kept), window, marked, expiries)
+    return prune_ids(history, floor, retired, tuple(kept), window, marked, expiries, rule != "lww")
 
 
 def mark_retried(record: Record, operation: OperationId, window: RetryWindow) -> Record:
@@ -463,17 +474,35 @@ def is_prune_due(count: int, window: RetryWindow) -> bool:
     return count > OPERATIONS_MIN and (count % PRUNE_EVERY == 0 or count > window.operations_max)
 
 
-def count_prunable(ordered: list[OperationId], newest: int, window: RetryWindow) -> int:
-    """Return how many of the sorted ids to prune; `newest` is the item's latest stamp."""
+def count_prunable(
+    ordered: list[OperationId], newest: int, window: RetryWindow, keeps_recent: bool
+) -> int:
+    """Return how many of the sorted ids to prune; `newest` is the item's latest stamp.
+
+    `keeps_recent` spares the ids within RECENT_MS. An `lww` item needs none of them, because it
+    acknowledges a retry that it has overtaken.
+    """
     excess = len(ordered) - OPERATIONS_MIN
     oldest = max(0, newest - (window.retry_window_ms << LOGICAL_BITS)).to_bytes(8, "big")
     cut = 0
     if len(ordered) > window.operations_max:
         fewer = max(OPERATIONS_MIN, window.operations_max - PRUNE_EVERY)
         cut = len(ordered) - min(fewer, window.operations_max)
+        if keeps_recent:
+            cut = _spare_recent(ordered, newest, cut, CONTENDED_FACTOR * window.operations_max)
     while cut < excess and ordered[cut] < oldest:  # an id begins with its stamp
         cut += 1
     return cut
+
+
+def _spare_recent(ordered: list[OperationId], newest: int, cut: int, kept_max: int) -> int:
+    """Lower `cut` to spare recent ids. It stays a multiple of PRUNE_EVERY, so that most writes
+    prune none and replicate as short patches."""
+    older = bisect_left(ordered, max(0, newest - (RECENT_MS << LOGICAL_BITS)).to_bytes(8, "big"))
+    if older >= cut:
+        return cut
+    surplus = len(ordered) - kept_max
+    return min(cut, max(older - older % PRUNE_EVERY, surplus + -surplus % PRUNE_EVERY))
 
 
 _OPERATION: Final = struct.Struct(">QQI")
@@ -594,25 +623,64 @@ def prune_ids(
     window: RetryWindow,
     retried: tuple[OperationId, ...],
     expiries: Expiries,
+    keeps_recent: bool = True,
 ) -> Record:
     """Build a record, pruning ids outside the window and raising the watermark to match."""
-    if not retried and not is_prune_due(len(operations), window):
-        return new_tuple(Record, (history, floor, operations, values, retried, expiries))
-    ordered = sorted(operations)
-    newest = operation_stamp(ordered[-1]) if ordered else 0
     if retried:
         retried = _prune_retried(operations, values, retried)
-        kept = set(retried)
-        ordered = [operation for operation in ordered if operation not in kept]
-    cut = count_prunable(ordered, newest, window)
+    if retried or is_prune_due(len(operations), window):
+        floor, operations = prune_operations(floor, operations, retried, window, keeps_recent)
+    return new_tuple(Record, (history, floor, operations, values, retried, expiries))
+
+
+def prune_operations(
+    floor: int,
+    operations: Mapping[OperationId, int],
+    retried: tuple[OperationId, ...],
+    window: RetryWindow,
+    keeps_recent: bool = True,
+) -> tuple[int, Mapping[OperationId, int]]:
+    """Return the watermark and the ids, pruned if that is due. Marked ids stay and do not count."""
+    count = len(operations)
+    if retried and operations:
+        count -= sum(map(operations.__contains__, retried))
+        if is_after_retry(retried, max(operations)):
+            window = RetryWindow(RETRIED_FACTOR * window.operations_max, window.retry_window_ms)
+            keeps_recent = False
+    if not is_prune_due(count, window):
+        return floor, operations
+    ordered = sorted(operations)
+    unmarked = list(filterfalse(set(retried).__contains__, ordered)) if retried else ordered
+    cut = count_prunable(unmarked, operation_stamp(ordered[-1]), window, keeps_recent)
     if not cut:
-        return new_tuple(Record, (history, floor, operations, values, retried, expiries))
-    floor = max(floor, operation_stamp(ordered[cut - 1]))
-    left = ordered[cut:]
+        return floor, operations
+    left = unmarked[cut:]
     if retried:
-        left = sorted([*left, *[each for each in retried if each in operations]])
-    remembered = {key: operations[key] for key in left}
-    return new_tuple(Record, (history, floor, remembered, values, retried, expiries))
+        left = sorted([*left, *filter(operations.__contains__, retried)])
+    return max(floor, operation_stamp(unmarked[cut - 1])), {key: operations[key] for key in left}
+
+
+def is_after_retry(retried: tuple[OperationId, ...], newest: OperationId) -> bool:
+    """Return whether a record with these marks, and this latest replaced write, keeps more ids.
+
+    One retry shows that a coordinator has stalled, so its other callers are about to retry too.
+    """
+    latest = find_latest_retry(retried)
+    return latest is not None and not _is_older(latest, newest, WIDENED_MS)
+
+
+def find_latest_retry(retried: tuple[OperationId, ...]) -> OperationId | None:
+    """Return the newest mark of a retry. A write with an idempotency key is always marked."""
+    return next(filterfalse(is_keyed, reversed(retried)), None)
+
+
+def outdates_mark(operation: OperationId, retried: tuple[OperationId, ...]) -> bool:
+    """Return whether a write with this id makes the record drop the oldest of its marks."""
+    return _is_older(retried[0], operation, RETRIED_MS)
+
+
+def _is_older(operation: OperationId, other: OperationId, age_ms: int) -> bool:
+    return operation_stamp(operation) < operation_stamp(other) - (age_ms << LOGICAL_BITS)
 
 
 def _prune_retried(
@@ -621,12 +689,8 @@ def _prune_retried(
     retried: tuple[OperationId, ...],
 ) -> tuple[OperationId, ...]:
     """Return the known retried ids that are within RETRIED_MS and RETRIED_MAX."""
-    live = {value.operation for value in values}
-    newest = operation_stamp(max([*operations, *live])) if operations or live else 0
-    oldest = newest - (RETRIED_MS << LOGICAL_BITS)
-    kept = [
-        each
-        for each in retried
-        if (each in operations or each in live) and operation_stamp(each) >= oldest
-    ]
-    return tuple(kept[-RETRIED_MAX:])
+    known = {*operations, *map(_get_operation, values)}
+    kept = tuple(filter(known.__contains__, retried))[-RETRIED_MAX:]
+    if kept and outdates_mark(newest := max(known), kept):
+        return tuple([each for each in kept if not _is_older(each, newest, RETRIED_MS)])
+    return kept

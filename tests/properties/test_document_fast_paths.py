@@ -107,6 +107,12 @@ def check_reading(data: bytes) -> None:
         assert expiry_ms == NEVER or not live_payloads(record, "crdt", expiry_ms)
 
 
+def fail_over(cluster: DiskCluster, first: str, second: str, *request: Any, ttl_ms: int) -> None:
+    """Let two coordinators store the same write."""
+    cluster.begin_put(first, *request, w=1, ttl_ms=ttl_ms)
+    cluster.put(second, *request, w=1, ttl_ms=ttl_ms, retried=True)
+
+
 def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float) -> None:
     lines = [Entry((f"sku{number}",), Kind.COUNTER, 1) for number in range(12)]
     cluster.put("n1", KEY, encode_changes(lines), ttl_ms=ttl_ms)
@@ -124,7 +130,7 @@ def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float)
             context if has_context else None,
             cluster.operation(),
         )
-        match rng.randrange(7) if rng.random() < fault_rate else None:
+        match rng.randrange(9) if rng.random() < fault_rate else None:
             case 0:
                 cluster.hold(other, at)
                 cluster.put(other, *request, w=1, ttl_ms=ttl_ms)
@@ -141,6 +147,11 @@ def run_steps(cluster: DiskCluster, rng: Random, ttl_ms: int, fault_rate: float)
                 cluster.put(at, *request, w=1, ttl_ms=ttl_ms)
             case 6:
                 request = *request[:3], keyed_operation(operation_stamp(request[3]), b"key")
+            case 7:
+                fail_over(cluster, other, at, *request, ttl_ms=ttl_ms)
+            case 8:
+                cluster.put(at, *request, w=1, ttl_ms=ttl_ms)
+                cluster.put(at, *request, w=1, ttl_ms=ttl_ms, retried=True)
         cluster.put(at, *request, w=1, ttl_ms=ttl_ms)
 
 
@@ -173,6 +184,25 @@ def test_a_hot_counter_gives_the_same_bytes(seed: int, path: tuple[str, ...]) ->
             cluster.begin_put(at, KEY, payload, None, operation, settle=rng.random() < 0.4)
     assert counts["find_counter"] > 100
     assert cluster.record("n2", KEY).floor
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ttl_ms", [0, TTL_MS])
+def test_a_failover_leaves_the_fast_paths_on(ttl_ms: int) -> None:
+    cluster, counts = start_cluster(), Counter[str]()
+    members = encode_changes([Entry(("tags",), Kind.SET, b"%d" % at) for at in range(12)])
+    fail_over(cluster, "n1", "n2", KEY, members, None, cluster.operation(), ttl_ms=ttl_ms)
+    record = cluster.record("n3", KEY)
+    assert record.retried
+    assert len([value for value in record.values if value.payload]) == 24
+    assert decode_live_entries(encode_record(record)) is not None
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(put, "build_record", lambda *given: build_both_ways(counts, *given))
+        for number in range(100):
+            cluster.now_ms += 25
+            for change in Entry(("likes",), Kind.COUNTER, 1), Entry(("name",), Kind.MAX, number):
+                cluster.put("n2", KEY, encode_change(change), ttl_ms=ttl_ms)
+    assert (counts["find_counter"], counts["take_excerpt"]) == ((0, 200) if ttl_ms else (100, 100))
 
 
 IDS = [operation_id(at, 1, 1) for at in range(4)] + [keyed_operation(at, b"k") for at in range(2)]

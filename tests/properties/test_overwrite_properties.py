@@ -18,6 +18,7 @@ from dynamo.records.plain import PlainRecord, decode_for_reading
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     EMPTY_RECORD,
+    RETRIED_MS,
     Record,
     RetryWindow,
     Value,
@@ -33,7 +34,7 @@ from dynamo.records.record import (
 ITEM = ItemKey(b"some item")
 WINDOW = RetryWindow(64, 1000)
 STEPS = st.tuples(st.sampled_from("cab"), st.integers(-20, 200), st.integers(0, 9))
-"""The coordinator, the delay in ms, and 0 for a fence instead of a write."""
+"""The coordinator, the delay in ms, and 0 for a fence or 1 for a retry."""
 
 
 def value_of(actor: str, counter: int, wall_ms: int) -> Value:
@@ -50,13 +51,18 @@ FIRST = apply_write(EMPTY_RECORD, EMPTY_CONTEXT, value_of("b", 1, 5000), "siblin
     st.builds(RetryWindow, st.sampled_from([1, 12, 20, 64]), st.sampled_from([1, 1000, 100_000])),
     st.sampled_from(["siblings", "lww"]),
     st.booleans(),
+    st.sampled_from([1, 1, RETRIED_MS // 1000]),
 )
 def test_fast_path_matches_general_path(
-    steps: list[tuple[str, int, int]], window: RetryWindow, rule: ConflictRule, is_blind: bool
+    steps: list[tuple[str, int, int]],
+    window: RetryWindow,
+    rule: ConflictRule,
+    is_blind: bool,
+    slowness: int,
 ) -> None:
     record, wall_ms, tried = FIRST, 5000, [FIRST.values[0].operation]
     for counter, (actor, later_ms, kind) in enumerate(steps, 2):
-        wall_ms += later_ms
+        wall_ms += later_ms * slowness if later_ms > 0 else later_ms
         value, seen = value_of(actor, counter, wall_ms), reader_context(record)
         sole = decode_single_value(encode_record(record))
         assert sole is not None
@@ -71,18 +77,36 @@ def test_fast_path_matches_general_path(
             continue
         if is_blind and rule == "lww" and sole.is_older_than(value.operation):
             seen = EMPTY_CONTEXT
-        record = apply_write(record, seen, value, rule, window)
-        assert sole.overwrite((*value[:4], b"v" * counter), window) == encode_record(record)
+        record = apply_write(record, seen, value, rule, window, retried=kind == 1)
+        if kind == 1 or (sole.retried and not sole.keeps_ids(value.operation, window)):
+            continue
+        assert sole.overwrite((*value[:4], b"v" * counter), window, rule != "lww") == encode_record(
+            record
+        )
         after = writer_context(record, seen, value.operation)
         assert sole.context(ITEM) == encode_context(ITEM, after)
 
 
 NEXT = reader_context(FIRST), value_of("a", 9, 6000)
+
+
+def test_a_mark_leaves_most_overwrites_on_the_fast_path() -> None:
+    record, fast = apply_write(FIRST, *NEXT, "siblings", WINDOW, retried=True), 0
+    for counter in range(10, 90):
+        value, sole = (
+            value_of("a", counter, 1000 * counter),
+            decode_single_value(encode_record(record)),
+        )
+        fast += sole is not None and sole.keeps_ids(value.operation, WINDOW)
+        record = apply_write(record, reader_context(record), value, "siblings", WINDOW)
+    assert record.retried
+    assert fast >= 70
+
+
 OTHERS = {
     "nothing": EMPTY_RECORD,
     "siblings": apply_write(FIRST, EMPTY_CONTEXT, NEXT[1], "siblings", WINDOW),
     "a gap": apply_write(FIRST, *NEXT, "siblings", WINDOW, 5),
-    "a retry": apply_write(FIRST, *NEXT, "siblings", WINDOW, retried=True),
     "an end": apply_write(FIRST, *NEXT, "siblings", WINDOW, expires_ms=9000),
 }
 
@@ -96,6 +120,7 @@ DELETED = apply_write(FIRST, NEXT[0], NEXT[1]._replace(payload=None), "siblings"
 PLAIN = {
     "a value": FIRST,
     "overwritten": apply_write(FIRST, *NEXT, "siblings", WINDOW),
+    "a retry": apply_write(FIRST, *NEXT, "siblings", WINDOW, retried=True),
 }
 
 
@@ -122,7 +147,7 @@ def test_truncated_records_take_the_general_path() -> None:
     assert not any(decode_single_value(data[:length]) for length in range(len(data)))
 
 
-@pytest.mark.parametrize("record", OTHERS.values(), ids=OTHERS.keys())
+@pytest.mark.parametrize("record", (PLAIN | OTHERS).values(), ids=(PLAIN | OTHERS).keys())
 def test_msgspec_and_msgpack_encode_records_identically(record: Record) -> None:
     """Stored digests and marks were computed from msgpack's bytes."""
     body = encode_record(record)[DIGEST_BYTES:]

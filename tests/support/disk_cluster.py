@@ -107,13 +107,14 @@ class DiskCluster(InMemoryCluster):
         w: int = 0,
         strict: bool = False,
         ttl_ms: int = 0,
+        retried: bool = False,
         settle: bool = False,
     ) -> int:
         """Send a put and return its request id."""
         id = self.next_id()
         operation = operation or self.operation()
         put = Put(
-            PUT, id, 0, 0, table, key, b"", context, value, operation, w, strict, ttl_ms=ttl_ms
+            PUT, id, 0, 0, table, key, b"", context, value, operation, w, strict, retried, ttl_ms
         )
         self.feed_message(at, put)
         if settle:

@@ -10,6 +10,8 @@ excerpt therefore has the record's history and ids, and these values:
     the lifetime markers                                renewed
     of the others, the oldest and the newest            the generation's start; the context's stamp
     this node's latest counter entry                    `CounterConfirmations.confirmed_up_to`
+    the latest retry's entry                            `is_after_retry`
+    the other attempts of all those                     replaced with them
 
 A rule that reads any other value must add it here.
 
@@ -18,6 +20,7 @@ See design/records.md#crdt-documents.
 
 from bisect import bisect_right, insort
 from collections.abc import Sequence
+from itertools import compress, count
 from typing import Final, NamedTuple
 
 from dynamo.coordination.writes.documents import ENTRIES_MAX
@@ -26,7 +29,7 @@ from dynamo.crdt.entries import Change, find_related, is_counter
 from dynamo.model.types import Actor, OperationId
 from dynamo.records.codec import encode_record
 from dynamo.records.columns import Columns, decode_columns
-from dynamo.records.record import Record, Value
+from dynamo.records.record import Record, Value, find_latest_retry, outdates_mark
 from dynamo.util.tuples import new_tuple
 
 EXCERPT_FROM_BYTES: Final = 512
@@ -45,7 +48,7 @@ class Excerpt(NamedTuple):
 
     def encode_whole(self, changed: Record) -> bytes:
         """Return the encoded document in which `changed` replaces the excerpt."""
-        history, floor, operations, shown_values, retried, expiries = changed
+        history, floor, operations, shown_values, _, expiries = changed
         values = list(self.whole.record.values)
         for at in reversed(self.shown):
             del values[at]
@@ -54,9 +57,9 @@ class Excerpt(NamedTuple):
         if expiry_ms := expiries.get(self.unchanged_entry):
             ids = dict(self.whole.record.expiries)
             for value in self.record.values:
-                del ids[value.operation]
+                ids.pop(value.operation, None)
             expiries = {**dict.fromkeys(sorted([*ids, *expiries]), expiry_ms), **expiries}
-        fields = history, floor, operations, tuple(values), retried, expiries
+        fields = history, floor, operations, tuple(values), self.whole.record.retried, expiries
         return encode_record(new_tuple(Record, fields))
 
 
@@ -70,8 +73,12 @@ def take_excerpt(
     whole = decode_columns(data)
     if whole is None or operation in whole.operations or operation in whole.record.operations:
         return None
-    (history, floor, retired, values, _, expiries), actors, _, stamps, operations, payloads = whole
-    if len(values) + len(changes) >= ENTRIES_MAX:  # a marker may be added too
+    record, actors, _, stamps, operations, payloads = whole
+    history, floor, retired, values, retried, expiries = record
+    writes = len(set(operations))
+    if writes + len(changes) >= ENTRIES_MAX:  # a marker may be added too
+        return None
+    if retried and outdates_mark(operation, retried):
         return None
     shown = set(find_related(payloads, paths))
     if len(shown) == len(values):
@@ -88,8 +95,11 @@ def take_excerpt(
             shown.add(at)
             break
     ordered = sorted(shown)
+    if retried or writes < len(values):
+        ids = {find_latest_retry(retried), *[operations[at] for at in ordered]}
+        ordered = list(compress(count(), map(ids.__contains__, operations)))
     kept = tuple([new_tuple(Value, values[at]) for at in ordered])
     if expiries:
         expiries = {each: expiries[each] for each in sorted([operations[at] for at in ordered])}
-    record = new_tuple(Record, (history, floor, retired, kept, (), expiries))
+    record = new_tuple(Record, (history, floor, retired, kept, retried, expiries))
     return new_tuple(Excerpt, (record, whole, ordered, operations[newest]))

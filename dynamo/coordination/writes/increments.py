@@ -8,7 +8,7 @@ See design/records.md#crdt-documents.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Raw
@@ -28,11 +28,11 @@ from dynamo.crdt.entries import (
 )
 from dynamo.errors import InvalidRequest
 from dynamo.model.causal_history import Dot, History
-from dynamo.model.types import OperationId, Stamp
-from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, hash_version, pack_record
+from dynamo.model.types import Actor, OperationId, Stamp
+from dynamo.records.codec import DIGEST_BYTES, RECORD_FORMAT, RETRIED_FORMAT, pack_lasting
 from dynamo.records.columns import Columns, decode_columns
 from dynamo.records.expiry_times import NO_EXPIRIES
-from dynamo.records.idempotency import is_keyed
+from dynamo.records.idempotency import are_distinct_writes, is_keyed, write_identity
 from dynamo.records.patch import make_patch_of_runs
 from dynamo.records.record import (
     OPERATION_BYTES,
@@ -41,11 +41,12 @@ from dynamo.records.record import (
     RetryWindow,
     Value,
     is_below_watermark,
-    prune_ids,
+    outdates_mark,
+    prune_operations,
 )
 from dynamo.util.tuples import new_tuple
 
-_PLAIN: Final = bytes((RECORD_FORMAT,))
+_LASTING: Final = bytes((RECORD_FORMAT,)), bytes((RETRIED_FORMAT,))
 _PACKED_ID_BYTES: Final = OPERATION_BYTES + 3
 _pack: Final = Encoder().encode
 
@@ -79,15 +80,15 @@ class StoredCounter(NamedTuple):
         shipped: int,
     ) -> Incremented:
         """Add `write` and fold the confirmed entries. See `apply_changes` for the arguments."""
-        history, floor, ids, values, _, _ = self.whole.record
+        history, floor, ids, values, retried, _ = self.whole.record
         actor, counter, stamp, _, _ = write
         history = history.with_dot(actor, counter, forgotten_up_to)
-        head = prune_ids(history, floor, ids, (write,), window, (), NO_EXPIRIES)
+        floor, ids = prune_operations(floor, ids, retried, window)
         entries = {**self.entries, write: (len(values), int(self.increment.content))}
         folded = select_folded(sorted(entries), history, actor, forgotten_up_to, confirmed, shipped)
         if len(folded) < 2:
-            return self._encode(head, [])
-        retired, total, removed, added = dict(head.operations), 0, [], [write]
+            return self._encode(Record(history, floor, ids, (write,), retried), [])
+        retired, total, removed, added = dict(ids), 0, [], [write]
         for value in folded:
             at, amount = entries[value]
             retired[value.operation], total = OVERWRITTEN, total + amount
@@ -100,12 +101,13 @@ class StoredCounter(NamedTuple):
         dot, payload = new_dot(counter), _pack((*self.increment.path, int(COUNTER), total))
         added.append(new_tuple(Value, (actor, dot.counter, stamp, share_id(dot), payload)))
         history = history.with_dot(actor, dot.counter, forgotten_up_to)
-        head = prune_ids(history, head.floor, retired, tuple(added), window, (), NO_EXPIRIES)
+        floor, ids = prune_operations(floor, retired, retried, window)
+        head = new_tuple(Record, (history, floor, ids, tuple(added), retried, NO_EXPIRIES))
         return self._encode(forget_shares(head), removed)
 
     def _encode(self, head: Record, removed: list[int]) -> Incremented:
         """`head` has only the new values. `removed` has ascending positions of the same actor."""
-        history, floor, ids, added, _, _ = head
+        history, floor, ids, added, retried, _ = head
         record, actors, counters, stamps, _, _ = self.whole
         values, end = record.values, bisect_right(actors, added[0].actor)
         dots = list(zip(actors, counters, strict=True))
@@ -118,26 +120,27 @@ class StoredCounter(NamedTuple):
         runs.append(_pack_run(values[start:end]))
         last, packed_ids = _pack_run(values[end:]), _pack(ids)
         packed = b"".join([_pack_array_header(len(dots)), *runs, _pack_run(added), last])
-        vector, gaps = history
-        mark = hash_version((sorted(vector.items()), sorted(gaps.items()) if gaps else None, dots))
-        fields = RECORD_FORMAT, mark, vector, gaps or None, floor, Raw(packed_ids), Raw(packed)
-        data = pack_record(fields)
+        data = pack_lasting(history, dots, floor, Raw(packed_ids), retried, Raw(packed))
         old_ids = packed_ids[3 : len(packed_ids) - _PACKED_ID_BYTES * len(removed)]
-        patch = make_patch_of_runs(self.data, data, [old_ids, *runs, last])
+        patch = make_patch_of_runs(self.data, data, [old_ids, _pack(retried), *runs, last])
         return new_tuple(Incremented, (data, patch, history, max(added[-1].stamp, *stamps)))
 
 
-def find_counter(data: bytes, increment: Change, operation: OperationId) -> StoredCounter | None:
+def find_counter(
+    data: bytes, increment: Change, operation: OperationId, actor: Actor
+) -> StoredCounter | None:
     """Return None unless the change is a new increment that certainly cannot be refused."""
     if not isinstance(increment, Entry) or increment.kind is not COUNTER:
         return None
-    if data[DIGEST_BYTES + 1 : DIGEST_BYTES + 2] != _PLAIN or is_keyed(operation):
+    if not data.startswith(_LASTING, DIGEST_BYTES + 1) or is_keyed(operation):
         return None
     whole = decode_columns(data)
     if whole is None or data.find(operation) >= 0 or is_below_watermark(whole.record, operation):
         return None
     values, payloads, path = whole.record.values, whole.payloads, increment.path
     if len(values) >= ENTRIES_MAX:
+        return None
+    if (retried := whole.record.retried) and outdates_mark(operation, retried):
         return None
     where = address(path, COUNTER)
     positions, own, others = [], [], []
@@ -161,7 +164,19 @@ def find_counter(data: bytes, increment: Change, operation: OperationId) -> Stor
         bound += abs(row[-1])
     if bound > INTEGER_MAX:
         return None
+    if not are_distinct_writes(whole.operations) and _may_fold_repeat(entries, actor):
+        return None
     return new_tuple(StoredCounter, (data, whole, increment, entries))
+
+
+def _may_fold_repeat(entries: Iterable[Value], actor: Actor) -> bool:
+    """Return whether `actor` has the lowest of several copies, whose fold removes the others."""
+    lowest: dict[bytes, Value] = {}
+    for value in entries:
+        first = lowest.setdefault(write_identity(value.operation), value)
+        if first is not value and first.actor == actor:
+            return True
+    return False
 
 
 def _pack_run(values: Sequence[Value]) -> bytes:

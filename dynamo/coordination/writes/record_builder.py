@@ -63,6 +63,7 @@ from dynamo.records.record import (
     operation_state,
     reader_context,
     resolve_operation,
+    restrict_record,
     siblings,
     writer_context,
 )
@@ -444,6 +445,8 @@ def _try_overwrite(
     identity = state.identity
     if single is None or not single.takes(operation):
         return None
+    if single.retried and not single.keeps_ids(operation, state.window):
+        return None
     if not (single.context(key) == context if context else single.is_older_than(operation)):
         return None
     highest = single.vector.get(identity.actor, 0)
@@ -451,7 +454,8 @@ def _try_overwrite(
         return None
     counter = identity.next_counter(partition, highest)
     stamp = _value_stamp(operation, single.stamp)
-    after = single.overwrite((identity.actor, counter, stamp, operation, payload), state.window)
+    value = identity.actor, counter, stamp, operation, payload
+    after = single.overwrite(value, state.window, table.conflict_rule != "lww")
     return BuiltRecord(after, single.context(key), stamp, gaps=0, base=data[:DIGEST_BYTES])
 
 
@@ -472,7 +476,7 @@ def _try_increment(
         return None
     if len(data) + 2 * len(payload) + _GROWTH_BYTES > state.limits.record_bytes_max:
         return None
-    counter = find_counter(data, change, operation)
+    counter = find_counter(data, change, operation, identity.actor)
     if counter is None:
         return None
     record = counter.whole.record
@@ -620,15 +624,17 @@ def _apply_put(
             retried=_needs_mark(table, request),
             expires_ms=expires_ms,
         )
-    failure = _check_value_count(state, table, after, record)
+    failure = _check_value_count(state, table, request, after, record)
     if failure is not None:
         return failure
     data = encode_record(after) if excerpt is None else excerpt.encode_whole(after)
-    if len(data) > state.limits.record_bytes_max and _adds_value(request, changes, after):
+    limit = state.limits.record_bytes_max
+    is_large = len(data) > limit and _adds_value(request, changes, after)
+    if is_large and (size := _measure_content(data, limit)) > limit:
         return Failure(
             Code.VALUE_TOO_LARGE,
-            f"the item with all its siblings would have {len(data)} bytes, "
-            f"at most {state.limits.record_bytes_max}; merge the siblings or write less",
+            f"the item with all its siblings would have {size} bytes, "
+            f"at most {limit}; merge the siblings or write less",
         )
     result = _finish_record(
         state, table, request, key, after, seen, data, base, changes, is_whole=excerpt is None
@@ -637,6 +643,17 @@ def _apply_put(
         result.counted = after.history.vector[actor]
         state.confirmations.track(key, confirmed, result.counted)
     return result
+
+
+def _measure_content(data: bytes, limit: int) -> int:
+    """Return a record's size without what retries add: further attempts, marks and old ids.
+
+    They are free only up to half of the limit, because frames and memtables may hold just twice it.
+    """
+    record = decode_record(data)
+    values = siblings(record) + [value for value in record.values if value.payload is None]
+    content = restrict_record(record._replace(retried=()), tuple(values), {})
+    return max(len(encode_record(content)), len(data) - limit // 2)
 
 
 def _describe_rejected_change(error: Exception) -> Failure:
@@ -737,9 +754,13 @@ def _value_stamp(operation: OperationId, seen_stamp: int) -> Stamp:
 
 
 def _check_value_count(
-    state: CoordinatorState, table: TableConfig, after: Record, before: Record
+    state: CoordinatorState, table: TableConfig, request: Put, after: Record, before: Record
 ) -> Failure | None:
-    """Enforce the sibling and entry limits, but only on writes that raise the count."""
+    """Enforce the sibling and entry limits, but only on writes that raise the count.
+
+    A retry may go up to twice the sibling limit. Its refusal would leave the outcome unknown, and
+    its first attempt may join the siblings anyway.
+    """
     if len(after.values) < 2:
         return None
     if table.conflict_rule == "crdt":
@@ -750,7 +771,8 @@ def _check_value_count(
         return None
     limit = table.siblings_max or state.limits.siblings_max
     count = len(siblings(before))
-    if len(siblings(after)) > max(limit, count):
+    is_retry = request.retried and not is_keyed(request.operation)
+    if len(siblings(after)) > max(2 * limit if is_retry else limit, count):
         return Failure(
             Code.TOO_MANY_SIBLINGS,
             f"the item has {count} siblings, at most {limit}; "

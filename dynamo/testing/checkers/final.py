@@ -10,7 +10,14 @@ from collections.abc import Callable, Iterator
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import compute_mark, decode_record, live_payloads
 from dynamo.records.markers import is_marker
-from dynamo.records.record import EMPTY_RECORD, Record, may_be_forgotten
+from dynamo.records.record import (
+    CONTENDED_FACTOR,
+    EMPTY_RECORD,
+    RETRIED_FACTOR,
+    Record,
+    is_after_retry,
+    may_be_forgotten,
+)
 from dynamo.testing.checkers.guarantees import (
     are_equivalent,
     check_context,
@@ -170,7 +177,10 @@ class FinalChecks:
     def _check_bounds(self, history: KeyHistory, record: Record) -> None:
         check_context(history, record)
         remembered = len(record.operations) - len(record.retried)
-        if remembered > self._cluster.config.limits.operations_max:
+        factor = CONTENDED_FACTOR
+        if record.operations and is_after_retry(record.retried, max(record.operations)):
+            factor = RETRIED_FACTOR
+        if remembered > factor * self._cluster.config.limits.operations_max:
             raise Violation(f"{history.name} remembers {remembered} operations")
 
     def _empty_records(self, history: KeyHistory, item: ItemKey) -> Iterator[Record]:

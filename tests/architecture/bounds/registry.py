@@ -568,7 +568,8 @@ ITEMS: tuple[Bound, ...] = (
     Bound(
         "siblings per item",
         (f"{_LIMITS}.siblings_max", "dynamo.model.table_config:TableConfig.siblings_max"),
-        "TooManySiblings for a put that adds one; merges and deletes are exempt",
+        "TooManySiblings for a put that adds one; merges and deletes are exempt, and retries up to "
+        "twice the limit",
         "dynamo_too_many_siblings_total",
         f"{_KERNEL_TEST}::test_siblings",
     ),
@@ -591,8 +592,7 @@ ITEMS: tuple[Bound, ...] = (
     Bound(
         "operation ids per record",
         (f"{_LIMITS}.operations_max", "dynamo.records.record:RetryWindow.operations_max"),
-        "the oldest are pruned, raising the low watermark; a retry below it has the outcome "
-        "`unknown`",
+        "the oldest are pruned, later on a busy item; their retries have the outcome `unknown`",
         "",
         f"{_KERNEL_TEST}::test_operations_of_a_record",
     ),

@@ -161,6 +161,7 @@ def test_removed_elements_leave_nothing() -> None:
     cluster = start_cluster()
     empty = 0
     for number in range(100):
+        cluster.now_ms += 10
         change(cluster, "n1", Entry(("tags",), Kind.SET, b"%d" % number))
         context = cluster.get("n2", KEY).context
         change(cluster, "n2", Removal(("tags",)), context)
@@ -278,6 +279,22 @@ def test_entry_limit_does_not_block_removals(monkeypatch: pytest.MonkeyPatch) ->
     assert refused.code == Code.VALUE_TOO_LARGE
     change(cluster, "n1", Removal((), Kind.SET, b"a"), cluster.get("n1", KEY).context)
     change(cluster, "n1", Entry((), Kind.SET, b"d"))
+
+
+@pytest.mark.parametrize(("attempts", "fitting"), [(1, 4), (2, 4), (3, 2)])
+def test_repeated_entries_leave_the_room_in_a_document(attempts: int, fitting: int) -> None:
+    """Their bytes are free up to half of the limit."""
+    cluster = start_cluster(value_bytes_max=20 << 10, record_bytes_max=84 << 10)
+    for element in b"ab":
+        payload = encode_change(Entry((), Kind.SET, bytes([element]) * 19_000))
+        operation = cluster.operation()
+        for node in ("n1", "n2", "n3")[:attempts]:
+            cluster.begin_put(node, KEY, payload, None, operation, retried=node != "n1")
+        cluster.settle()
+    assert len(cluster.record("n1", KEY).values) == 2 * attempts
+    payloads = [encode_change(Entry((), Kind.SET, bytes([each]) * 19_000)) for each in b"cde"]
+    refused = [each for each in payloads if isinstance(cluster.put("n1", KEY, each), Failed)]
+    assert 5 - len(refused) == fitting
 
 
 def test_oversized_merged_document_can_shrink() -> None:

@@ -32,7 +32,7 @@ def restamp_after_refusal(cluster: DiskCluster, table: TableId) -> OperationId:
     return restamp(cluster.operation(), failure_of(refusal).required_stamp)
 
 
-@pytest.mark.parametrize(("table", "count"), [(CART, 80), (SESSION, 80), (SESSION, 1)])
+@pytest.mark.parametrize(("table", "count"), [(CART, 270), (SESSION, 80), (SESSION, 1)])
 def test_a_restamped_write_is_applied_once(table: TableId, count: int) -> None:
     cluster = DiskCluster()
     old = write_a_day_ahead(cluster, count, table)
@@ -52,7 +52,7 @@ def test_a_restamped_write_is_applied_once(table: TableId, count: int) -> None:
 
 def test_a_future_stamp_is_accepted_only_just_above_its_item() -> None:
     cluster = DiskCluster()
-    write_a_day_ahead(cluster, 80, CART)
+    write_a_day_ahead(cluster, 270, CART)
     operation = restamp_after_refusal(cluster, CART)
     higher = restamp(operation, operation_stamp(operation) + 1)
     assert cluster.put("n1", KEY, b"v", None, higher).code == Code.NOT_SERVING
@@ -61,7 +61,7 @@ def test_a_future_stamp_is_accepted_only_just_above_its_item() -> None:
 
 def test_a_future_id_is_never_reported_as_not_applied() -> None:
     cluster = DiskCluster()
-    write_a_day_ahead(cluster, 80, CART)
+    write_a_day_ahead(cluster, 270, CART)
     operation = restamp_after_refusal(cluster, CART)
     assert cluster.outcome("n1", KEY, operation) == "unknown"
     done(cluster.put("n2", KEY, b"v", None, operation))

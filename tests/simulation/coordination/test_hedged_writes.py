@@ -24,7 +24,8 @@ pytestmark = pytest.mark.slow
 DOCUMENT = TableConfig("document", TableId(5), 3, 2, 2, "crdt")
 LEDGER = TableConfig("ledger", TableId(6), conflict_rule="strong")
 CONFIG = ScenarioConfig(nodes=5, spares=0, tables=(*TABLES, DOCUMENT, LEDGER))
-SHORT_MEMORY = CONFIG._replace(limits=replace(CONFIG.limits, operations_max=8))
+SHORT_MEMORY = CONFIG._replace(limits=replace(CONFIG.limits, operations_max=1))
+"""Even after a retry, an item forgets an unmarked id within 30 writes."""
 
 
 def list_owners(db: Database, table: str, key: bytes = b"k") -> list[NodeId]:

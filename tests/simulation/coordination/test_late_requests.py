@@ -31,6 +31,7 @@ def resurrects(seed: int, *, ages_are_used: bool, retries_are_marked: bool) -> b
         pytest.MonkeyPatch.context() as monkeypatch,
         apply_mutation(unmarked if not retries_are_marked else unmarked._replace(patches=())),
     ):
+        monkeypatch.setattr("dynamo.records.record.CONTENDED_FACTOR", 1)
         if not ages_are_used:
             monkeypatch.setattr(node_core, "AGE_CHECK_MIN_MS", math.inf)
         return "is back" in Scenario(seed, CONFIG).run().violation

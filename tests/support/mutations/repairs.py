@@ -183,7 +183,7 @@ MUTATIONS = {
     ),
     "retry taken for a first attempt": Mutation(
         "A coordinator that was cut off comes back with a value that was replaced meanwhile.",
-        ((records, "_with", _first_attempt),),
+        ((records, "_with", _first_attempt), (records, "CONTENDED_FACTOR", 1)),
         _CUT_OFF,
         seed=6,
     ),

@@ -133,6 +133,7 @@ def test_retry_below_the_watermark_is_refused() -> None:
     ancient = cluster.operation()
     context = None
     for number in range(100):
+        cluster.now_ms += 5
         context = done(cluster.put("n1", KEY, b"%d" % number, context))
     failure = refused(cluster.put("n1", KEY, b"ancient", None, ancient))
     assert failure.code == Code.WRITE_TOO_OLD
