@@ -6,8 +6,11 @@
 Concurrent writers of an item share one sync. Requests that arrive during the accept phase wait for
 the next round. That includes reads, because another proposer may already have decided a newer
 value. A rejected ballot is retried with randomized exponential backoff. After one rejection the
-other voters get only a short time to form a quorum, because one of them may be sick. After a
-failover, the proposers of a busy item take turns (`_should_yield`).
+other voters get only a short time to form a quorum, because one of them may be sick.
+
+Backoff alone would let a busy item's last winner starve the other proposers, so they take turns. A
+rejected proposer skips counters, to overtake the ballots that the winner uses meanwhile. A proposer
+that sees a rival's promise waits for the rival's round (`_should_yield`).
 
 The requests of different items share messages (`outbox`). Items with large values also share a
 budget, because even a small write makes the nodes send each other the old value.
@@ -45,6 +48,7 @@ from dynamo.messages.strong import (
     AcceptRequest,
     PrepareRequest,
 )
+from dynamo.model.hlc import stamp_ms
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.load import Wait
 from dynamo.model.rewinds import NO_REWINDS
@@ -84,7 +88,7 @@ from dynamo.strong.requests import (
     read,
 )
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
-from dynamo.strong.retention import has_retry_note, widen_window
+from dynamo.strong.retention import widen_window
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
@@ -103,6 +107,11 @@ BACKOFF_ROUND_TRIPS = 4
 YIELD_MS, YIELDS_MAX = 4.0, 25
 """How often, and how many times, a busy item's proposer checks whether a rival has had its round.
 Raising them lets a stalled rival delay the item for longer; lowering them starves a slow one."""
+BUSY_MS = 1000
+"""An item is busy for this long after a change. It must exceed the skew of the callers' clocks."""
+LEAD = 256
+"""The counters that a proposer skips for each rejection. Raising it logs the ballot fence more
+often; lowering it lets a node that runs many rounds stay ahead of a distant one."""
 PREPARED_MAX = 10_000
 """Items whose next ballot is cached. The others need a prepare phase."""
 PREPARING_MAX = 1024
@@ -410,7 +419,7 @@ class Proposer:
         if not item.voter_set.is_quorum(nodes):
             return self._fail_without_quorum(item, {}, now_ms)
         local = self._held(item.key)
-        if local.promised.proposer != self._me and self._should_yield(item, local):
+        if local.promised.proposer != local.accepted.proposer and self._should_yield(item, local):
             item.yields += 1
             self._timers.add(now_ms + YIELD_MS, partial(self._resume, item))
             return []
@@ -434,14 +443,17 @@ class Proposer:
         return []
 
     def _should_yield(self, item: _ItemQueue, local: Acceptor) -> bool:
-        """Return whether to let a rival that has the promise propose, as this node did last.
+        """Return whether to wait for a proposer that has a promise, but has not yet used it.
 
-        Backoff alone favours the last winner, and the item would forget the ids of the loser's
-        requests. Only an item that has recently had a retry is likely to have two proposers.
+        On an item that is not busy, the promise was probably abandoned.
         """
-        is_last_winner = local.accepted.proposer == self._me
-        may_wait = bool(item.waiting) and item.yields < YIELDS_MAX
-        return is_last_winner and may_wait and has_retry_note(local.value)
+        if local.promised.proposer == self._me or not item.waiting or item.yields >= YIELDS_MAX:
+            return False
+        try:
+            changed_ms = stamp_ms(decode_register(local.value).newest_stamp)
+        except CorruptData:
+            return False  # the round reports it
+        return abs(self._expiry_clock_ms() - changed_ms) < BUSY_MS
 
     def _send_prepare(
         self, item: _ItemQueue, nodes: tuple[NodeId, ...], promised: Ballot, now_ms: float
@@ -450,7 +462,7 @@ class Proposer:
         epoch = self._state.rings.epoch
         if promised.epoch == epoch:
             self.counter = max(self.counter, promised.counter)
-        self.counter += 1
+        self.counter += 1 + LEAD * item.rejections
         item.round = WriteRound(item.voter_set, new_tuple(Ballot, (epoch, self.counter, self._me)))
         id = self._start_phase(item, nodes, now_ms)
         kind = RESERVE_PREPARE if item.uses_reserve else PREPARE_REQUEST
@@ -535,7 +547,7 @@ class Proposer:
             waiting.sort(key=_batch_order)
         window = self._window
         if len(register.outcomes) + len(waiting) > window.operations_max:
-            register, window = widen_window(register, waiting, window)
+            register, window = widen_window(register, waiting, window, item.rejections > 0)
         effects: list[Effect] = []
         for request in filter(_is_open, waiting):
             if request.change is not None and (item.waiting or register.is_full):

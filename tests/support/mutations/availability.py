@@ -41,7 +41,7 @@ MUTATIONS = {
     "a busy strong item keeps few ids": (
         Mutation(
             "The retries after a short pause are too old to deduplicate.",
-            ((proposers, "widen_window", lambda register, _, window: (register, window)),),
+            ((proposers, "widen_window", lambda register, _, window, __: (register, window)),),
             seed=1,
         ),
         _PAUSE._replace(kind="strong", wear="hot_item", lead_ms=40),

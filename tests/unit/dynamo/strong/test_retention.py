@@ -3,7 +3,7 @@
 from itertools import count
 
 from dynamo.model.types import ItemKey
-from dynamo.records.record import RetryWindow, operation_id
+from dynamo.records.record import CONTENDED_FACTOR, RETRIED_FACTOR, RetryWindow, operation_id
 from dynamo.strong.register import (
     ANY_VERSION,
     EMPTY,
@@ -14,7 +14,7 @@ from dynamo.strong.register import (
     encode_register,
 )
 from dynamo.strong.requests import StrongRequest
-from dynamo.strong.retention import CONTENDED_FACTOR, RETRIED_FACTOR, has_retry_note, widen_window
+from dynamo.strong.retention import widen_window
 
 USUAL = 16
 WINDOW = RetryWindow(USUAL, 10_000)
@@ -53,9 +53,9 @@ def test_a_retry_widens_a_full_window_until_its_note_is_forgotten() -> None:
     item.run(20, size=1)
     assert item.run(3, size=1, retried=True) == USUAL + 2 * 3
     assert item.run((RETRIED_FACTOR - 1) * USUAL, size=1) == RETRIED_FACTOR * USUAL
-    assert has_retry_note(encode_register(item.register))
+    assert [version for _, version in item.register.outcomes].count(0) == 3
     assert item.run(6 * USUAL, size=1) == USUAL
-    assert not has_retry_note(encode_register(item.register))
+    assert all(version for _, version in item.register.outcomes)
 
 
 def test_a_proposer_that_ignores_the_note_repeats_no_change() -> None:
