@@ -17,7 +17,7 @@ from dynamo.model.types import NodeId, TableId
 from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import Database, ValueTooLarge, connect
+from dynamo_client import Database, TooManySiblings, ValueTooLarge, connect
 from dynamo_client._cluster.budget import TokenBucket
 from dynamo_client._cluster.calls import RETRY_BURST
 
@@ -207,6 +207,36 @@ def test_a_busy_item_does_not_starve_its_slower_proposer(monkeypatch: pytest.Mon
     Simulation(0, CONFIG).run(scenario)
 
 
+@pytest.mark.parametrize("call", ["put", "increment"])
+@pytest.mark.parametrize(("proposers", "callers", "lag_ms"), [(2, 1, 0), (2, 8, 5), (3, 8, 5)])
+def test_the_proposers_of_a_busy_item_take_turns(
+    call: str, proposers: int, callers: int, lag_ms: float
+) -> None:
+    """Each client writes through another owner, as gRPC callers may. Nothing fails over."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        world, owners = simulation.world, list_owners(db, "strong")
+
+        async def write(db: Database, until_ms: float) -> None:
+            while world.now < until_ms:
+                await getattr(db.strong("strong"), call)("k", 1, timeout_ms=200)
+
+        async with AsyncExitStack() as stack:
+            dbs = [await stack.enter_async_context(open_client(simulation)) for _ in owners]
+            await simulation.passing(50)
+            for each, own in zip(dbs, owners, strict=True):
+                for node in {*owners} - {own}:
+                    each._router.links.peers[node].record_write_rejection(0.0, inf)
+                each._router.calls.failovers = TokenBucket(0.0, 0.0)
+                each._router.slow_nodes.watch = lambda peer: None
+            for node in owners[1:]:
+                simulation.cluster.network.route(owners[0], node).wan_ms = lag_ms
+            until_ms = world.now + 400
+            await asyncio.gather(*[write(each, until_ms) for each in dbs[:proposers] * callers])
+
+    Simulation(0, CONFIG).run(scenario)
+
+
 def test_a_retry_that_a_busy_lww_item_has_overtaken_succeeds() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         table, first = db.table("lww"), list_owners(db, "lww")[0]
@@ -227,10 +257,102 @@ def test_a_retry_that_a_busy_lww_item_has_overtaken_succeeds() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
-def test_concurrent_updates_of_a_cart_may_outnumber_its_siblings() -> None:
-    def unite(carts: list[list[int]]) -> list[int]:
-        return sorted({product for cart in carts for product in cart})
+@pytest.mark.parametrize("rule", ["siblings", "crdt"])
+def test_a_late_retry_of_a_busy_item_succeeds_without_its_first_node(rule: str) -> None:
+    """The first node never tells that it has not applied the write."""
 
+    async def write(db: Database, value: int) -> None:
+        table = db.table(rule)
+        if rule == "crdt":
+            await table.map("k").register("latest").put(value)
+        else:
+            await table.delete("k", await table.put("k", value))
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        first = simulation.cluster.machines[list_owners(db, rule)[0]]
+        async with open_client(simulation) as slow:
+            await simulation.passing(50)
+            first.pause()
+            slow._router.calls.median_ms = 1000.0  # it fails over later than the other client
+            late = asyncio.ensure_future(write(slow, -1))
+            await simulation.passing(5)
+            for number in range(8):
+                await asyncio.gather(*[write(db, number) for _ in range(30)])
+            assert not late.done()
+            first.kill()
+            await late
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def unite(carts: list[list[int]]) -> list[int]:
+    return sorted({product for cart in carts for product in cart})
+
+
+@pytest.mark.parametrize("rule", ["siblings", "crdt"])
+@pytest.mark.parametrize("after_ms", [0.5, 1.5])
+def test_concurrent_writes_of_an_item_survive_their_coordinator(rule: str, after_ms: float) -> None:
+    """They outnumber the item's ids, and its siblings."""
+
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        async with open_client(simulation) as db:
+            await simulation.passing(50)
+            first, numbers = list_owners(db, rule)[0], range(130)
+            if rule == "crdt":
+                latest = db.table(rule).map("k").maximum("latest")
+                writes = asyncio.gather(*map(latest.put, numbers))
+            else:
+                carts = db.table(rule, merge=unite)
+                writes = asyncio.gather(*[carts.put("k", [number]) for number in numbers])
+            await simulation.passing(after_ms)
+            simulation.cluster.machines[first].kill()
+            await writes
+            if rule == "crdt":
+                assert await latest.get() == numbers[-1]
+            else:
+                assert (await carts.get("k")).value == [*numbers]
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_a_burst_of_puts_is_replicated_in_messages_that_the_peers_accept() -> None:
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        async with open_client(simulation) as db:
+            await simulation.passing(50)
+            await asyncio.gather(*[db.table("lww").put("k", number) for number in range(600)])
+            assert (await db.table("lww").get("k", r=3)).value == 599
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_blind_puts_of_a_cart_may_outnumber_its_siblings() -> None:
+    async def scenario(simulation: Simulation, _: Database) -> None:
+        async with open_client(simulation) as db:
+            products = range(4 * CONFIG.limits.siblings_max)
+            puts = [db.table("siblings", merge=unite).put("k", [each]) for each in products]
+            contexts, carts = await asyncio.gather(*puts), db.table("siblings", merge=unite)
+            assert (await carts.get("k")).value == [*products]
+            await carts.put("k", [], contexts[-1])
+            assert set((await carts.get("k")).value) >= {*products[:-1]}
+            with pytest.raises(TooManySiblings):
+                await asyncio.gather(*[db.table("siblings").put("j", 1) for _ in range(101)])
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_a_put_is_refused_if_merging_makes_no_room() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.create_table("single", conflict_rule="siblings", siblings_max=1)
+        carts = db.table("single", merge=unite)
+        context = await carts.put("k", [1])
+        with pytest.raises(TooManySiblings):
+            await carts.put("k", [2])
+        assert (await carts.get("k")).context == context
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_concurrent_updates_of_a_cart_may_outnumber_its_siblings() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         carts, products = db.table("siblings", merge=unite), range(CONFIG.limits.siblings_max + 20)
 
