@@ -27,7 +27,8 @@ class NodeFaults:
         self._rng = simulation.world.rng(f"faults of {node}")
 
     async def pause(self, duration_ms: float) -> None:
-        if duration_ms > self._simulation.cluster.config.timing.idle_timeout_ms:
+        loses_links = duration_ms > self._simulation.cluster.config.timing.idle_timeout_ms
+        if loses_links:
             self._machine.pause()
         else:  # `Machine.pause` would time the links out during a later pause
             self._machine.process.paused = True
@@ -35,7 +36,8 @@ class NodeFaults:
         await self._simulation.passing(duration_ms)
         self._machine.resume()
         self._service.process.resume()
-        await self._wait_until(self._machine.is_serving)
+        if loses_links:
+            await self._wait_until(self._machine.is_serving)
 
     async def stop(self, duration_ms: float) -> None:
         process = self._machine.process

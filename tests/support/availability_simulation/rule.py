@@ -2,7 +2,8 @@
 
 A call must succeed if a quorum was healthy for HEALTHY_SHARE of its timeout, unless EXCEPTIONS
 lists it. A quorum is healthy while at most one node is faulty. A node is faulty from the start of a
-fault until it has a link to every peer again. `wear.py` keeps the load below capacity.
+fault until its end or, if it has lost its links, until it has all of them again. `wear.py` keeps
+the load below capacity.
 """
 
 from collections import Counter

@@ -171,9 +171,9 @@ class Load:
 
 
 WEARS = {
-    "burst": (*(SHARED | IN_TURNS),),
+    "burst": (*SHARED, "transactional", "restricted"),
     "hot_item": (*SHARED,),
-    "crowd": (*(SHARED | IN_TURNS),),
+    "crowd": (*SHARED, "transactional", "restricted"),
     "full_item": ("siblings", "lww", "crdt", "strong"),
 }
 """The methods of `Load` that a seed draws, and the kinds that each applies to."""
