@@ -1,7 +1,6 @@
 """Write a table's items to a file, in key order and in bounded memory."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Any
 
 from dynamo.model.keys import item_key
@@ -18,17 +17,11 @@ from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.expiries import read_live_values, read_strong_expiry
 from dynamo_client.transfer.export_files import open_export, recover_last_row
-from dynamo_client.transfer.progress import (
-    CONCURRENT_ROWS,
-    TRANSFER_TIMEOUT_MS,
-    Progress,
-    read_ahead,
-)
+from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress
 from dynamo_client.transfer.rows import ExactBytes, Row
+from dynamo_client.transfer.scanning import scan_in_batches
 from dynamo_client.transfer.transactional import export_items
 
-_PAGES_AHEAD = 2
-"""Pages read while earlier ones are written. Raising it: more memory."""
 _STRONG_ATTEMPTS = 3
 """Reads of a strong item that changes between reading its value and its expiry."""
 
@@ -43,14 +36,11 @@ async def export_file(
     entries = reader.scan(after=recover_last_row(file) if resume else None)
     with open_export(file, resume=resume) as output:
         try:
-            async with read_ahead(_read_pages(entries), _PAGES_AHEAD) as pages:
-                async for page in pages:
-                    for first in range(0, len(page), CONCURRENT_ROWS):
-                        await asyncio.sleep(0)  # lets the request for the next page go out
-                        rows = await reader.build_rows(page[first : first + CONCURRENT_ROWS])
-                        for row in rows:
-                            output.write(row)
-                        progress.add(len(rows))
+            async with scan_in_batches(entries, entries.more) as batches:
+                async for batch in batches:
+                    for row in await reader.build_rows(batch):
+                        output.write(row)
+                        progress.add()
         finally:
             if reader.unknown_expiries:
                 warn(
@@ -58,14 +48,6 @@ async def export_file(
                     f"{reader.unknown_expiries:,} items were exported without their ttl, if they "
                     "have one; export again when all nodes are reachable and upgraded",
                 )
-
-
-async def _read_pages(entries: Entries) -> AsyncIterator[list[Entry]]:
-    while await entries.more():
-        page = []
-        while entries.ready:
-            page.append(entries.take())
-        yield page
 
 
 class _TableReader:

@@ -3,6 +3,7 @@
 Items are read and written one at a time like any client's, so indexes and the stream follow.
 """
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from dynamo_client.transfer.import_report import ImportReport
 from dynamo_client.transfer.latest_writes import write_each
 from dynamo_client.transfer.progress import Progress, retry_transient
 from dynamo_client.transfer.rows import Row, format_line, format_record, parse_line
+from dynamo_client.transfer.scanning import scan_in_batches
 
 MALFORMED_SHOWN = 10
 
@@ -47,18 +49,19 @@ async def export_items(
     await retry_transient(records.more)  # a refusal must not leave a partial file
     is_order_saved, malformed = after is not None or not can_resume(file), 0
     with open_export(file, resume=resume, format_row=formatter) as output:
-        while records.ready or await retry_transient(records.more):
-            record = records.take()
-            if not is_order_saved:
-                write_atomically(_order_path(file), str(record.order))
-                is_order_saved = True
-            try:
-                output.write(_build_row(model, record))
-            except MalformedItem as error:
-                if (malformed := malformed + 1) <= MALFORMED_SHOWN:
-                    warn(file, error.message)
-            else:
-                progress.add()
+        async with scan_in_batches(records, partial(retry_transient, records.more)) as batches:
+            async for batch in batches:
+                if not is_order_saved:
+                    write_atomically(_order_path(file), str(batch[0].order))
+                    is_order_saved = True
+                for record in batch:
+                    try:
+                        output.write(_build_row(model, record))
+                    except MalformedItem as error:
+                        if (malformed := malformed + 1) <= MALFORMED_SHOWN:
+                            warn(file, error.message)
+                    else:
+                        progress.add()
     if malformed:
         warn(file, f"malformed items left out: {malformed:,}; `dynamo scan` shows them")
     if can_resume(file):
