@@ -31,6 +31,7 @@ class Memtable:
     def copied(self) -> "Memtable":
         copy = Memtable()
         copy.entries, copy.bytes = dict(self.entries), self.bytes
+        copy._index, copy._indexed = self._index.copied(), self._indexed
         return copy
 
     def scan(

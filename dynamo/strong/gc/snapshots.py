@@ -7,7 +7,13 @@ elsewhere, and are blanked; a majority of the owners has every decided value.
 
 from collections.abc import Set as AbstractSet
 
-from dynamo.model.keys import is_register_key, item_of_register, partition_of_key, table_of_key
+from dynamo.model.keys import (
+    REGISTERS,
+    is_register_key,
+    item_of_register,
+    partition_of_key,
+    table_of_key,
+)
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.ports import Pinned
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR
@@ -34,6 +40,8 @@ class PinnedRegisters:
 
     def scan(self, after: ItemKey, until: ItemKey, limit: int) -> list[tuple[ItemKey, bytes]]:
         rows = self._pinned.scan(after, until, limit)
+        if until <= REGISTERS[0]:
+            return rows
         runs = {ItemKey(key[:_RUN_BYTES]) for key, _ in rows}
         if stale := {run for run in runs if is_register_key(run) and self._may_be_stale(run)}:
             rows = [(key, _BLANK if key[:_RUN_BYTES] in stale else record) for key, record in rows]

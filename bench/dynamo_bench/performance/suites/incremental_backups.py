@@ -25,7 +25,7 @@ STEPS = (("unchanged", 0.0, 5), ("changed", 0.01, 25))
 """A name, the share of the keys that is rewritten, and the highest cost in percent."""
 TABLE, BATCH_ITEMS, TIMEOUT_MS = "items", 100, 30_000
 SETTLE_S = 3.0
-"""For the last replica's writes, and for the checkpoint that a backup starts."""
+"""For the last replica's writes."""
 
 
 class Cost(NamedTuple):
