@@ -39,6 +39,10 @@ class Group:
         """Resolve the futures that are left, given the call's result, or None without a call."""
         raise NotImplementedError
 
+    def count_freed(self) -> int:
+        """Return how many requests have freed their slots before the call's end."""
+        return 0
+
     def add_future(self) -> Future:
         future = self.calls.future()
         self.futures.append(future)
@@ -61,7 +65,7 @@ class Group:
     def set_result(self, ending: Any) -> None:
         assert not self._is_done, "a group ends once"
         self._is_done = True
-        self.calls.end_group(len(self.futures), ending)
+        self.calls.end_group(len(self.futures), self.count_freed(), ending)
         self.answer_rest(ending)
 
 
@@ -88,7 +92,7 @@ class Coalescer:
         self._count += 1
         if calls.has_room_in_group():
             return True
-        self._begin_all()  # so that the request does not overtake them
+        self.begin_all()
         return False
 
     def is_busy(self) -> bool:
@@ -109,9 +113,10 @@ class Coalescer:
     def flush(self) -> None:
         """End the iteration."""
         self._was_busy, self._count = self._count >= GROUP_ITEMS_MIN, 0
-        self._begin_all()
+        self.begin_all()
 
-    def _begin_all(self) -> None:
+    def begin_all(self) -> None:
+        """Call it before a request goes alone, so that it overtakes none."""
         groups, self.groups = self.groups, {}
         for group in groups.values():
             group.begin()

@@ -10,7 +10,7 @@ from dynamo.messages.strong import BATCHED_VALUE_BYTES_MAX
 from dynamo.model.types import OperationId
 from dynamo.protocol import V_STRONG_BATCHES
 from dynamo_client._cluster.calls import Call
-from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.scheduler import Future
 from dynamo_client._requests.batch.strong_puts import NOT_SENT, RegisterWrite, StrongPutBatch
@@ -35,6 +35,7 @@ def join_put_group(
     owners = router.coordinators(place.table, place.partition)
     peer = pick_available(owners, (), calls.now_ms(), to_write=True, partition=place.partition)
     if peer is None or not _may_group(peer, write.payload):
+        coalescer.begin_all()
         return None
     name = place.table.id, peer
     group: _PutGroup | None = coalescer.find(name, deadline_ms)
@@ -57,6 +58,9 @@ class _PutGroup(Group):
     def create_call(self) -> Call | None:
         return self.batch
 
+    def count_freed(self) -> int:
+        return self.batch.count_answered()
+
     def answer_rest(self, ending: Any) -> None:
         for at, future in enumerate(self.futures):
             if not future.done():
@@ -68,5 +72,7 @@ def _may_group(peer: Peer, payload: bytes | None) -> bool:
     """A node that has rejected a write is probed with a single one."""
     link = peer.link
     if link is None or link.version < V_STRONG_BATCHES or peer.refusal_ms:
+        return False
+    if peer.in_flight + GROUP_ITEMS_MAX > IN_FLIGHT_MAX:  # a whole group might not fit
         return False
     return payload is None or len(payload) <= BATCHED_VALUE_BYTES_MAX

@@ -167,16 +167,25 @@ class BatchOperations(Operations):
         # Large values take several slots each, so at most BATCH_BYTES_MAX is in flight.
         slots = max(len(writes), sum(puts.sizes) * IN_FLIGHT_ITEMS_MAX // BATCH_BYTES_MAX)
         await self._acquire_slots(slots, deadline_ms)
+        listeners: dict[int, SubBatch] = {}
+        weights, send = [*map(weigh, puts.sizes)], partial(self._send_puts, puts, listeners)
         try:
-            weights, send = [weigh(size) for size in puts.sizes], partial(self._send_puts, puts)
-            results = await self._bulk.run(self._bulk.writes, weights, deadline_ms, send)
+            try:
+                results = await self._bulk.run(self._bulk.writes, weights, deadline_ms, send)
+            finally:
+                self._in_flight.release(slots)
+
+            async def finish(at: int) -> None:
+                if at in listeners:
+                    await self._take_late_response(puts, at, listeners[at], results)
+                if type(results[at]) is not bytes:
+                    results[at] = await self._put_alone(puts, at, results[at], w, writes[at].ttl)
+
+            if failed := [at for at, result in enumerate(results) if type(result) is not bytes]:
+                await asyncio.gather(*map(finish, failed))
         finally:
-            self._in_flight.release(slots)
-        failed = [index for index, response in enumerate(results) if type(response) is not bytes]
-        if failed:
-            retries = [self._put_alone(puts, at, results[at], w, writes[at].ttl) for at in failed]
-            for index, response in zip(failed, await asyncio.gather(*retries), strict=True):
-                results[index] = response
+            for sub_batch in listeners.values():
+                self._calls.drop(sub_batch)
         return results
 
     async def read_registers(
@@ -326,8 +335,13 @@ class BatchOperations(Operations):
         options = 0 if w is None else as_quorum("W", w, places.table), handle.strict
         return _BatchRequest(BATCH_PUT, places, items, sizes, options, deadline_ms)
 
-    async def _send_puts(self, puts: _BatchRequest, start: int, end: int) -> list[Any]:
-        """Return a context or failure per write of a slice, after at most one failover."""
+    async def _send_puts(
+        self, puts: _BatchRequest, listeners: dict[int, SubBatch], start: int, end: int
+    ) -> list[Any]:
+        """Return a context or failure per write of a slice, after at most one failover.
+
+        `listeners` gets the first attempt of each write whose retry was too old, if it is open.
+        """
         indexes = [*range(start, end)]
         sub_batches = self._split_by_coordinator(puts, indexes)
         for sub_batch in sub_batches:
@@ -335,35 +349,42 @@ class BatchOperations(Operations):
         try:
             results = await self._send_sub_batches(puts, sub_batches)
             if failed := self._take_contexts(puts, indexes, results):
-                await self._fail_over(puts, failed, sub_batches, results)
+                too_old = await self._fail_over(puts, failed, results)
+                for first in sub_batches:
+                    if first.is_listening:
+                        listeners.update(dict.fromkeys(too_old.intersection(first.items), first))
         finally:
             for sub_batch in sub_batches:
-                if sub_batch.is_listening:
+                if sub_batch.is_listening and sub_batch not in listeners.values():
                     self._calls.drop(sub_batch)
         return results[start:end]
 
     async def _fail_over(
-        self, puts: _BatchRequest, failed: list[int], firsts: list[SubBatch], results: list[Any]
-    ) -> None:
-        """Send the writes that another coordinator may accept again, and update their results."""
+        self, puts: _BatchRequest, failed: list[int], results: list[Any]
+    ) -> set[int]:
+        """Send the writes that another coordinator may accept again, and update their results.
+
+        Return those that it refuses as too old.
+        """
         lost = [at for at in failed if self._can_fail_over(puts.places.at(at), results[at])]
         if not lost:
-            return
+            return set()
         for at in lost:
             puts.items[at] = mark_retry(puts.items[at], results[at].unknown)
-        later = await self._send_sub_batches(puts, self._split_by_coordinator(puts, lost))
+        retries = self._split_by_coordinator(puts, lost)
+        later = await self._send_sub_batches(puts, retries, ahead=True)
         refused = self._take_contexts(puts, lost, later)
         for at in lost:
             results[at] = keep_open(later[at], results[at].unknown)
-        too_old = {at for at in refused if may_restamp(later[at])}
-        for first in firsts:
-            if first.is_listening and not too_old.isdisjoint(first.items):
-                response = await first.future
-                if not isinstance(response, Failure):
-                    for at, answer in zip(first.items, response.answers, strict=True):
-                        if at in too_old:
-                            results[at] = answer
-                            self._take_contexts(puts, [at], results)
+        return {at for at in refused if may_restamp(later[at])}
+
+    async def _take_late_response(
+        self, puts: _BatchRequest, at: int, first: SubBatch, results: list[Any]
+    ) -> None:
+        response = await first.future
+        if not isinstance(response, Failure):
+            results[at] = response.answers[first.items.index(at)]
+            self._take_contexts(puts, [at], results)
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
         """Whether a coordinator was lost or silent, or is full while another one may have room."""
@@ -451,10 +472,10 @@ class BatchOperations(Operations):
         return BatchLocations(table, handle.strict, pairs, view.ring.partitions)
 
     async def _send_sub_batches(
-        self, request: _BatchRequest, sub_batches: list[SubBatch]
+        self, request: _BatchRequest, sub_batches: list[SubBatch], ahead: bool = False
     ) -> list[Any]:
         """Return raw responses or failures, by index in the batch."""
-        answers = await self._sender.send_all(sub_batches)
+        answers = await self._sender.send_all(sub_batches, ahead)
         results: list[Any] = [_NO_OWNER] * len(request.items)
         for sub_batch, response in zip(sub_batches, answers, strict=True):
             has_failed = isinstance(response, Failure)

@@ -47,7 +47,8 @@ WRITES_MIN: Final = 3
 
 _CONFLICT: Final = int(Verdict.CONFLICT)
 NOT_SENT: Final = Failure(Code.NOT_SERVING, "the node cannot take the batch")
-_STALLED: Final = Failure(Code.DEADLINE_EXCEEDED, "no answer in time", unknown=True)
+_STALLED: Final = Failure(Code.NOT_SERVING, "no answer in time", unknown=True)
+"""A failover is no timeout, which admission control would take for an overload."""
 
 FirstOutcome: TypeAlias = StrongResponse | FirstAttempt | None
 """A write's verdict, its attempt that has none, or None if the node has not begun it."""
@@ -115,6 +116,9 @@ class StrongPutBatch:
         self._responses.append(None)
         return len(self._rows)
 
+    def count_answered(self) -> int:
+        return len(self._responses) - self._responses.count(None)
+
     def take_versions(self, ending: Any, results: list[Any]) -> dict[int, Any]:
         """Store the applied writes' versions, and return the arguments of `Finish` for the others.
 
@@ -176,8 +180,10 @@ class StrongPutBatch:
             attempt.record_part(is_served, now_ms)
         else:
             attempt.record_success(self._calls, now_ms)
-        if self._waiters is not None and not self._waiters[at].done():
-            self._waiters[at].set_result(self.find_outcome(at, None))
+        if self._waiters is not None:
+            self._calls.grouped -= 1
+            if not self._waiters[at].done():
+                self._waiters[at].set_result(self.find_outcome(at, None))
         if not attempt.slots:
             self._calls.finish(self, True)
 
@@ -191,7 +197,8 @@ class StrongPutBatch:
         router, attempt = self._router, self._attempt
         alternative = router.slow_nodes.choose_alternative(self._peer)
         if attempt is None or now_ms >= self.deadline_ms:
-            self._calls.finish(self, _STALLED._replace(unknown=attempt is not None))
+            late = Failure(Code.DEADLINE_EXCEEDED, _STALLED.message, unknown=attempt is not None)
+            self._calls.finish(self, late)
         elif attempt.should_fail_over(router, alternative, self._get_terms, now_ms):
             self._calls.finish(self, _STALLED)
         else:

@@ -163,11 +163,14 @@ class SubBatchSender:
         self._is_taken = False
         """Whether a batch has been resumed in this iteration."""
 
-    async def send_all(self, sub_batches: list[SubBatch]) -> list[Any]:
-        """Send all sub-batches and return their responses or failures."""
+    async def send_all(self, sub_batches: list[SubBatch], ahead: bool = False) -> list[Any]:
+        """Send all sub-batches and return their responses or failures.
+
+        Retries go `ahead`, because their first attempts may still hold the slots.
+        """
         calls, now_ms = self._calls, self._calls.now_ms()
         for sub_batch in sub_batches:
-            calls.begin(sub_batch, now_ms)
+            calls.begin(sub_batch, now_ms, ahead=ahead)
         try:
             responses = [await future for future in [each.future for each in sub_batches]]
         except asyncio.CancelledError:

@@ -11,12 +11,13 @@ from strong_batches import KEYS, apply_in_silence, count_writes, list_retries
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received
 from dynamo.messages.kv import failed
-from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS
+from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS, StrongPut
 from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, DynamoError, OutcomeUnknown, connect
 from dynamo_client._cluster import calls
+from dynamo_client._cluster.peer import IN_FLIGHT_MAX
 
 ALONE = 3
 """The first puts of an idle client do not wait for others."""
@@ -66,6 +67,56 @@ async def test_puts_of_one_item_are_all_applied(db: Database) -> None:
     assert (await ledger.get("k")).value == versions.index(40)
 
 
+@pytest.mark.parametrize(
+    "sizes",
+    [[1] * 10 + [5000, 1], pytest.param([1] * (IN_FLIGHT_MAX + 10), marks=pytest.mark.slow)],
+    ids=["a large value", "a full link"],
+)
+async def test_no_put_overtakes_a_group(
+    cluster: FakeCluster, db: Database, sizes: list[int]
+) -> None:
+    for node in cluster.nodes.values():
+        node.rule(STRONG_PUTS, silent)
+        node.rule(STRONG_PUT, silent)
+
+    def list_operations(node: FakeNode) -> list[bytes]:
+        rows = []
+        for raw in node.asked:
+            if raw[0] == STRONG_PUT:
+                rows.append(StrongPut(*raw).operation)
+            elif raw[0] == STRONG_PUTS:
+                rows += [row[4] for row in raw[5]]
+        return rows
+
+    ledger = db.strong("ledger")
+    puts = asyncio.gather(*[ledger.put("k", bytes(size), timeout_ms=60_000) for size in sizes])
+    while sum(map(len, sent := [*map(list_operations, cluster.nodes.values())])) < len(sizes):
+        await asyncio.sleep(0)
+    puts.cancel()
+    await asyncio.gather(puts, return_exceptions=True)
+    busiest = max(sent, key=len)
+    assert busiest == sorted([each for rows in sent for each in rows])[: len(busiest)]
+
+
+@pytest.mark.slow
+async def test_a_failover_is_not_taken_for_an_overload(
+    cluster: FakeCluster, db: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 50.0)
+    monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 50.0)
+    for node in cluster.nodes.values():
+        node.rule(STRONG_PUTS, silent)
+        node.rule(STRONG_PUT, silent)
+    puts = start_inserts(db, ["k"] * (LIMIT_MIN + 50), timeout_ms=60_000)
+    while sum(list_retries(cluster)) <= ALONE:
+        await asyncio.sleep(0)
+    late = start_inserts(db, ["other"], timeout_ms=60_000)
+    await asyncio.sleep(0)
+    db._router.calls.stop(calls.CLOSED)
+    results = await asyncio.gather(*puts, *late, return_exceptions=True)
+    assert {each.failure.message for each in results} == {calls.CLOSED.message}
+
+
 async def test_large_values_and_older_nodes_get_single_puts(
     cluster: FakeCluster, db: Database
 ) -> None:
@@ -91,6 +142,7 @@ async def test_an_unanswered_or_cancelled_put_delays_no_other(
     while len(pending) > 1:
         _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
     assert not any(list_retries(cluster))
+    assert db._router.calls.grouped == 1, "an answered put holds no slot"
     await cluster["n1"].stop()
     assert await pending.pop() == 1
 
