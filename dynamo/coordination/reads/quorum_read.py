@@ -127,6 +127,10 @@ class QuorumRead:
         self.causes.append((node, cause))
         return True
 
+    def count(self, node: NodeId, record: bytes | None, cause: str) -> bool:
+        """Count a refusal if it has a `cause`, and otherwise an answer, as those methods do."""
+        return self.refuse(node, cause) if cause else self.answer(node, record)
+
     @property
     def reached(self) -> bool:
         """Whether the records of a quorum are known."""

@@ -6,6 +6,7 @@ regions, so `SessionPuller` translates a pass into the messages of a session.
 
 from collections.abc import Set as AbstractSet
 
+from dynamo.exchanges import Steps
 from dynamo.merkle.tree import ROOT, HashTree, is_leaf
 from dynamo.messages.anti_entropy import (
     COMPARE_NODES,
@@ -38,7 +39,7 @@ from dynamo.repair.gc.missing_values import decode_collected
 from dynamo.repair.gc.stable_vectors import SeenVector
 from dynamo.repair.passes.local import LocalPuller
 from dynamo.repair.passes.pages import ITEM, unpack_leaves
-from dynamo.repair.passes.puller import Ask, Rows, Steps
+from dynamo.repair.passes.puller import Rows
 from dynamo.repair.state import RepairState
 
 READ_BYTES_MAX = 1 << 20
@@ -136,7 +137,7 @@ class SessionPuller(LocalPuller):
         if roots:  # a session has the floors beside the hashes, not in them
             nodes = [(*each[:3], each[3] ^ self._stable.floor_of(each[:2])) for each in nodes]
         request = CompareNodes(*self._start(COMPARE_NODES), (*nodes,), self._stable.floors(roots))
-        answer: NodesDiffer = yield Ask(self.peer, request, NodesDiffer)
+        answer = yield from self.ask(self.peer, request, NodesDiffer)
         for name in set(roots).difference(each[:2] for each in answer.nodes):
             self._state.in_sync.record_equal_roots(self.peer, name, self.began_ms)
         return PassDiffers(PASS_DIFFERS, answer.id, {}, answer.nodes, answer.floors, ())
@@ -154,7 +155,7 @@ class SessionPuller(LocalPuller):
     ) -> Steps[PulledItems]:
         packed = b"".join(leaf.to_bytes(2, "big") for leaf in sorted(unpack_leaves(leaves)))
         request = ListItems(*self._start(LIST_ITEMS), *name, packed, after, upto)
-        listing: ListItemsResponse = yield Ask(self.peer, request, ListItemsResponse)
+        listing = yield from self.ask(self.peer, request, ListItemsResponse)
         mine, theirs = {key: ITEM.unpack(item)[1] for key, item in rows}, dict(listing.items)
         self._host.metrics.keys_compared += len(mine.keys() | theirs.keys())
         for key in mine:
@@ -170,7 +171,7 @@ class SessionPuller(LocalPuller):
     def _ask_page(self, name: TreeName, request: Message) -> Steps[PulledItems]:
         assert isinstance(request, FetchItems), "a session lists keys before it reads records"
         read = ReadItems(READ_ITEMS, request.id, request.keys)
-        page: ReplicaPage = yield Ask(self.peer, read, ReplicaPage)
+        page = yield from self.ask(self.peer, read, ReplicaPage)
         upto = page.items[-1][0] if page.items and not page.last else request.keys[-1]
         return PulledItems(PULLED_ITEMS, page.id, {}, page.items, (), upto)
 

@@ -5,11 +5,12 @@ Such a pass has one request in flight, and decodes no record to save bytes.
 See design/repair.md#anti-entropy.
 """
 
+from dynamo.exchanges import Steps
 from dynamo.merkle.tree import FIRST_LEAF, HashTree, leaf_of
 from dynamo.model.types import ItemKey
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM, has_more_children, pack_leaves, unpack_leaves
-from dynamo.repair.passes.puller import SLICE_NODES, Puller, Steps
+from dynamo.repair.passes.puller import SLICE_NODES, Puller
 
 
 class LocalPuller(Puller):

@@ -11,19 +11,20 @@ pass began. Each leaf was equal at some later time, apart from records already m
 the peer, or its items were pulled. No two hashes need to match for that, so a pass ends under any
 write load. A record that either node finds corrupt meanwhile leaves its partition incomplete.
 
-The work is split into tasks, which run concurrently. Each is a generator that yields steps.
+The work is split into tasks, which run concurrently. Each is a task of `dynamo.exchanges`.
 
 Recent writes are requested by a `ListItems` or `PullItems` with an empty key range, to which an
 older peer responds with no items. A key that the response omits may still exist, so no tombstone is
 dropped on this basis.
 """
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from math import inf
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 from dynamo.errors import CorruptData
+from dynamo.exchanges import Ask, Pause, Steps
 from dynamo.merkle.sketch import UNKNOWNS_MAX
 from dynamo.merkle.tree import FANOUT, FIRST_LEAF, LEAVES, ROOT, HashTree, leaf_of
 from dynamo.messages.anti_entropy import (
@@ -33,6 +34,7 @@ from dynamo.messages.anti_entropy import (
     TreeNode,
     TreeSketch,
 )
+from dynamo.messages.events import Send
 from dynamo.messages.floors import NODES_AT_ONCE_MAX
 from dynamo.messages.passes import (
     CHILDREN,
@@ -90,24 +92,13 @@ SLICE_NODES = 32
 """Tree nodes whose children take a peer about one step to compare."""
 ALL_LEAVES = pack_leaves(range(LEAVES))
 
-Result = TypeVar("Result")
+Response = TypeVar("Response")
 Rows: TypeAlias = list[tuple[ItemKey, bytes]]
 Node: TypeAlias = tuple[TreeName, int]
 
 
-class Ask(NamedTuple):
-    """Send a request, and resume with its response."""
-
-    node: NodeId
-    message: Message
-    response_type: type[Message]
-
-
-class Pause(NamedTuple):
-    ms: float
-
-
-Steps: TypeAlias = Generator[Ask | Pause, Any, Result]
+class PassFailed(Exception):
+    """A request of a pass was declined, or has no response."""
 
 
 class PassHost(Protocol):
@@ -187,6 +178,13 @@ class Puller:
             yield self._in_flight
         for first in range(0, len(differing), self.trees_at_once):
             self.tasks.append(self._descend(differing[first : first + self.trees_at_once]))
+
+    def ask(self, node: NodeId, request: Message, kind: type[Response]) -> Steps[Response]:
+        ask = Ask([Send(node, request)], self.response_timeout_ms)
+        yield ask
+        if ask.pending or not isinstance(response := ask.replies[0].message, kind):
+            raise PassFailed
+        return response
 
     def is_intact(self, name: TreeName) -> bool:
         """Return whether no local record of the tree was lost since its first comparison."""
@@ -305,8 +303,7 @@ class Puller:
         request = ComparePass(
             *self._host.build_header(COMPARE_PASS, self.peer), wanted, tuple(nodes)
         )
-        response: PassDiffers = yield Ask(self.peer, request, PassDiffers)
-        return response
+        return (yield from self.ask(self.peer, request, PassDiffers))
 
     def _check_losses(self, name: TreeName, losses: Losses) -> None:
         if losses.get(name[0], 0) != self._losses[name][1] or losses.get(name[0]) == UNAVAILABLE:
@@ -368,7 +365,7 @@ class Puller:
         if self._trees.refusal() == DISK_FULL:
             return leaves
         request = ReadSketch(*self._host.build_header(READ_SKETCH, self.peer)[:2], *name)
-        sketch: TreeSketch = yield Ask(self.peer, request, TreeSketch)
+        sketch = yield from self.ask(self.peer, request, TreeSketch)
         located = self._trees.locate(name, sketch.leaves, sketch.sums)
         if located is None:
             return leaves
@@ -490,8 +487,7 @@ class Puller:
         return page
 
     def _ask_page(self, name: TreeName, request: Message) -> Steps[PulledItems]:
-        page: PulledItems = yield Ask(self.peer, request, PulledItems)
-        return page
+        return self.ask(self.peer, request, PulledItems)
 
     def _absorb(self, name: TreeName, rows: Sequence[tuple[ItemKey, bytes]]) -> Steps[None]:
         while self._trees.refusal() == MEMORY_FULL:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from dynamo.component import Handler
 from dynamo.errors import CorruptData, ProtocolViolation
+from dynamo.exchanges import Pause, Steps
 from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Effect, Send
@@ -38,11 +39,8 @@ from dynamo.repair.passes.puller import (
     SLICE_NODES,
     SLICE_ROWS,
     WAIT_MS,
-    Ask,
-    Pause,
     Puller,
     Rows,
-    Steps,
 )
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
 from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
@@ -226,7 +224,7 @@ class _RegisterPuller(Puller):
         while self._trees.refusal() == MEMORY_FULL:
             yield Pause(WAIT_MS)
         removals, metrics = self._registers.count_removals(name[0]), self._host.metrics
-        page: PulledItems = yield Ask(self.peer, request, PulledItems)
+        page = yield from self.ask(self.peer, request, PulledItems)
         self._check_losses(name, page.losses)
         metrics.exchange_bytes += sum(len(record) for _, record in page.items)
         rows: Rows = []
