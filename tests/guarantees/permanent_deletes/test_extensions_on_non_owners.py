@@ -112,7 +112,7 @@ def test_a_touch_of_a_former_owner_s_retry_is_kept(rule, has_key, monkeypatch):
     cluster.pass_ms(6000, 2000)
     assert cluster.send_put(former) == expiry_ms + 6000
     with monkeypatch.context() as patch:
-        patch.setattr(FormerOwnerHandoff, "_next_page", lambda *_: [])
+        patch.setattr(FormerOwnerHandoff, "_send", lambda *_: ())
         cluster.retire(former)
         cluster.pass_expiry(expiry_ms)
     cluster.touch_before_the_deletes_arrive()
@@ -145,7 +145,7 @@ def test_a_touch_that_only_a_former_owner_has_is_kept(rule, monkeypatch):
     assert cluster.touch(former, w=1)
     cluster.delays = ()
     with monkeypatch.context() as patch:
-        patch.setattr(FormerOwnerHandoff, "_next_page", lambda *_: [])
+        patch.setattr(FormerOwnerHandoff, "_send", lambda *_: ())
         cluster.retire(former)
         cluster.pass_expiry(expiry_ms)
     cluster.pass_ms(2000, 250)

@@ -235,12 +235,7 @@ def build_expiring_shape(table: TableConfig, **changes):
 
 
 def pause_handoff(patch: pytest.MonkeyPatch) -> None:
-    start = FormerOwnerHandoff._start_page
-    patch.setattr(
-        FormerOwnerHandoff,
-        "_start_page",
-        lambda self, place, records, _, now_ms: start(self, place, records, set(), now_ms),
-    )
+    patch.setattr(FormerOwnerHandoff, "_send", lambda *_: ())
 
 
 def count_expired(simulation: RegionSimulation) -> int:

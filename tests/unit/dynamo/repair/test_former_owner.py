@@ -154,10 +154,10 @@ def test_differing_record_is_sent_first() -> None:
     world = World()
     world.hold(A, B)
     one, other = world.first_requests()
-    (put,) = world.differs(one)
+    assert world.differs(one) == []
+    (put,) = world.same(other)
     assert isinstance(put, Send)
     assert put.message == ReplicaPut(REPLICA_PUT, id_of(put), A, OURS, b"")
-    assert world.same(other) == [], "the put is still awaited"
     (barrier,) = world.stored(put)
     assert isinstance(barrier, Send)
     world.finish(barrier)
