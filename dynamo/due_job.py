@@ -4,8 +4,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
+from dynamo.component import Decision
 from dynamo.limits import Timing
-from dynamo.messages.events import Effect
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 
 Rows: TypeAlias = list[tuple[ItemKey, bytes]]
@@ -29,7 +29,7 @@ class Place(NamedTuple):
 class Progress(NamedTuple):
     """The result of a batch. The items that it does not list are done."""
 
-    effects: Sequence[Effect]
+    effects: Sequence[Decision]
     started: Sequence[ItemKey] = ()
     """They are checked again after an exchange interval, in case a message was lost."""
     blocked: Sequence[ItemKey] = ()

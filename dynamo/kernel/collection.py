@@ -1,9 +1,9 @@
 """Construction of the components of expiry and tombstone GC, and the conditions for running."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
-from dynamo.component import Component, Decision, Handler
+from dynamo.component import Component
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.lease import SavedLease
@@ -19,15 +19,12 @@ from dynamo.due.index import (
 from dynamo.due_job import DueJob, Place, choose_interval_ms
 from dynamo.kernel.due_scan import DueScan
 from dynamo.kernel.due_work import DueWork
-from dynamo.messages.anti_entropy import GcSafetyResponse
-from dynamo.messages.batch import ReplicaRecords
-from dynamo.model.types import Instant, NodeId, PartitionId, TableId
+from dynamo.model.types import PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
 from dynamo.protocol import V_DOCUMENT_EXPIRY, V_REGISTER_GC, V_STRIPPED_VALUES
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
-from dynamo.repair.gc.history_gaps import GapCompaction
 from dynamo.repair.gc.pass_proofs import TombstoneGcWithPasses
 from dynamo.repair.gc.safety_check import GcSafetyCheck
 from dynamo.repair.gc.stripper import Stripper
@@ -62,14 +59,14 @@ class GarbageCollection:
         self._state, self._ready, self._is_resize = state, ready, is_resize
         self._is_restore_over, self._is_restoring = is_restore_over, is_restoring
         timing, interval_ms = state.timing, choose_interval_ms(state.timing)
-        self._check = ExpiryCheck(SHARED, state.shared_ids.next, interval_ms)
+        self.check = ExpiryCheck(SHARED, state.shared_ids.next, interval_ms)
         self.stripper = Stripper(
             state,
             over_ms=lambda: max(expiry_clock_ms() - timing.skew_ms_max, 0),
             is_enabled=self._may_strip,
         )
         safety_check = GcSafetyCheck(repair.writer, state.rings, repair.trees, hints, state.tables)
-        documents = DocumentCheck(state, hints, self._check, safety_check)
+        documents = DocumentCheck(state, hints, self.check, safety_check)
         tombstones = TombstoneGcWithPasses(
             passes,
             repair,
@@ -100,7 +97,7 @@ class GarbageCollection:
             jobs[stage] = TtlReaper(
                 state,
                 repair.trees,
-                self._check,
+                self.check,
                 self.stripper,
                 documents,
                 interval_ms=interval_ms,
@@ -119,7 +116,7 @@ class GarbageCollection:
             )
         self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
-            self._check,
+            self.check,
             SavedLease(state, wall_ms),
             documents,
             DueScan(state.store),
@@ -127,28 +124,6 @@ class GarbageCollection:
             tombstones,
             removal,
         ]
-
-    def route_records(self, otherwise: Handler) -> Handler:
-        """Return a handler that also offers `ReplicaRecords` to the expiry check."""
-
-        def handle(source: NodeId, message: ReplicaRecords, now: Instant) -> Sequence[Decision]:
-            if self._check.waits_for(message.id):
-                return self._check.on_records(source, message, now.monotonic_ms)
-            return otherwise(source, message, now)
-
-        return handle
-
-    def route_safety_responses(self, gaps: GapCompaction, otherwise: Handler) -> Handler:
-        """Return a handler that also offers `GcSafetyResponse` to the expiry and gap checks."""
-
-        def handle(source: NodeId, message: GcSafetyResponse, now: Instant) -> Sequence[Decision]:
-            if self._check.waits_for(message.id):
-                return self._check.on_safety_response(source, message, now.monotonic_ms)
-            if gaps.waits_for(message.id):
-                return gaps.on_safety_response(source, message)
-            return otherwise(source, message, now)
-
-        return handle
 
     def _may_expire(self) -> bool:
         """A ring change or a restore could still deliver a touch."""

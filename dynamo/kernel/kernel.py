@@ -384,10 +384,9 @@ class Kernel:
         handlers.update(components.responses.handlers())
         for component in self._all:
             handlers.update(component.handlers())
-        handlers[ReplicaRecords] = components.collection.route_records(handlers[ReplicaRecords])
-        handlers[GcSafetyResponse] = components.collection.route_safety_responses(
-            components.gap_compaction, handlers[GcSafetyResponse]
-        )
+        expiry, gaps = components.collection.check, components.gap_compaction
+        handlers[ReplicaRecords] = expiry.intercept(handlers[ReplicaRecords])
+        handlers[GcSafetyResponse] = expiry.intercept(gaps.intercept(handlers[GcSafetyResponse]))
         handlers[AdminRequest] = components.admit_command
         handlers[StrongPut] = components.protect_registers(handlers[StrongPut])
         handlers[StrongPuts] = partial(split_puts, handlers[StrongPut])
@@ -499,8 +498,10 @@ class Kernel:
             elif type(decision) is NeedsRepair:
                 self._repair_corrupt(decision.key, now.monotonic_ms)
             elif type(decision) is AllAgree:
-                compaction = self.components.gap_compaction
-                self._perform(compaction.begin(decision.key, decision.record), now)
+                compaction = self._scheduler.wake(self.components.gap_compaction)
+                self._perform(
+                    compaction.begin(decision.key, decision.record, now.monotonic_ms), now
+                )
             elif type(decision) is Rebuilt:
                 self.state.metrics.rebuilt_partitions += 1
                 self._readable.ready.add(decision.partition)

@@ -14,7 +14,7 @@ refused.
 See design/records.md#deleting-expired-values and design/records.md#expiry-of-documents.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -22,7 +22,8 @@ from typing import Any
 from dynamo.component import Component, Handler
 from dynamo.due_job import Place, Rows
 from dynamo.errors import CorruptData
-from dynamo.messages.anti_entropy import GcSafetyRequest
+from dynamo.exchanges import Steps
+from dynamo.messages.anti_entropy import GcSafetyResponse
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,
     COPY_GETS,
@@ -36,15 +37,17 @@ from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
 from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.records.reaping import find_extended, lacks_live_write
-from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck
+from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
 from dynamo.repair.gc.safety_check import GcSafetyCheck, build_tree_request, list_vacated_members
 from dynamo.repair.handoff.hints import HintStore
 
 Extended = dict[ItemKey, set[OperationId]]
 """For each document whose copies were all read, the entries that have not expired."""
-_Found = dict[ItemKey, list[bytes]]
-_Then = Callable[[_Found, dict[ItemKey, Copies]], list[Effect]]
+Found = dict[ItemKey, list[bytes]]
+"""All copies of each item that no node has refused, beginning with the local record."""
+Reading = tuple[Found, dict[ItemKey, Copies]]
+"""That, and what each node has reported of each item that was read."""
 
 
 class DocumentCheck(Component):
@@ -80,96 +83,49 @@ class DocumentCheck(Component):
         """Return the other members that may have a copy, beginning with the owners."""
         return tuple(dict.fromkeys([*self.list_co_owners(place), *self.list_members(place)]))
 
-    def begin(
-        self,
-        place: Place,
-        rows: Rows,
-        over_ms: int,
-        reap: Callable[[dict[ItemKey, Copies], Extended], list[Effect]],
-        now_ms: float,
-    ) -> list[Effect]:
-        """Find the entries that outlive `over_ms`, a time that has passed on every clock.
+    def read_holders(self, place: Place, rows: Rows) -> Steps[Reading]:
+        """Read the holders in the table's regions, once the others are known to have nothing.
 
-        `reap` gets the co-owners' copies too.
+        The caller must then read the owners again.
         """
-        co_owners = self.list_co_owners(place)
-
-        def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
-            extended = self._find_extended(found, over_ms)
-            return reap({key: items[key] for key in extended}, extended) if extended else []
-
-        def read_owners(found: _Found, _: dict[ItemKey, Copies]) -> list[Effect]:
-            return self._read(co_owners, finish, now_ms + TIMEOUT_MS, found) if found else []
-
-        then = read_owners if self.list_members(place) else finish  # an owner may have a hint too
-        return self._read_holders(place, rows, then, now_ms)
-
-    def screen_values(
-        self,
-        place: Place,
-        rows: Rows,
-        over_ms: int,
-        then: Callable[[Rows, list[ItemKey], bool], list[Effect]],
-        now_ms: float,
-    ) -> list[Effect]:
-        """Read every holder's copies of plain values. The caller must then read the owners again.
-
-        `then` gets the rows that have every write that outlives `over_ms`, the other keys, and
-        whether all items were refused.
-        """
-        rule, window = self._state.tables[place.table].conflict_rule, self._state.window
-
-        def finish(found: _Found, items: dict[ItemKey, Copies]) -> list[Effect]:
-            current: dict[ItemKey, bytes] = {}
-            for key, copies in found.items():
-                data, *others = dict.fromkeys(copies)
-                with suppress(CorruptData):
-                    if not others or not lacks_live_write(
-                        decode_record(data), map(decode_record, others), rule, window, over_ms
-                    ):
-                        current[key] = data
-            return then([*current.items()], [key for key in items if key not in current], not found)
-
-        return self._read_holders(place, rows, finish, now_ms)
-
-    def _read_holders(self, place: Place, rows: Rows, then: _Then, now_ms: float) -> list[Effect]:
-        """Read the holders in the table's regions, once the others are known to have nothing."""
         rings, table = self._state.rings, self._state.tables[place.table]
-        holders, known = self.list_holders(place), {key: [data] for key, data in rows}
-        if not (vacated := list_vacated_members(rings, table)):
-            return self._read(holders, then, now_ms, known)
+        holders, vacated = self.list_holders(place), list_vacated_members(rings, table)
+        if vacated:
+            tree = place.partition, table.placement
+            request = build_tree_request(self._check.next_id(), rings.epoch, tree)
+            responses = yield from self._check.ask(vacated, request, GcSafetyResponse)
+            if not (responses and all(response.places for response in responses.values())):
+                return {}, {key: {} for key, _ in rows if responses}
         inside = tuple([node for node in holders if node not in vacated])
+        return (yield from self.read(inside, {key: [data] for key, data in rows}))
 
-        def read_inside(items: dict[ItemKey, Copies]) -> list[Effect]:
-            if any(len(copies) < len(vacated) for copies in items.values()):
-                return then({}, items)
-            return self._read(inside, then, now_ms + TIMEOUT_MS, known)
-
-        def request(id: int, brief: int, keys: tuple[ItemKey, ...]) -> GcSafetyRequest:
-            return build_tree_request(id, rings.epoch, (place.partition, table.placement))
-
-        return [self._check.begin((*known,), (), vacated, read_inside, now_ms, request)]
-
-    def _read(
-        self, nodes: tuple[NodeId, ...], then: _Then, now_ms: float, known: _Found
-    ) -> list[Effect]:
-        """Add the copies of these nodes and the local ones. Drop the items that any refuses."""
-
-        def collect(items: dict[ItemKey, Copies]) -> list[Effect]:
-            found: _Found = {}
-            for key, copies in items.items():
-                local, refusal = self._read_local(key)
-                if len(copies) == len(nodes) and not refusal:
-                    found[key] = [*known[key], *filter(None, (local, *copies.values()))]
-            return then(found, items)
-
-        if not nodes:
-            return collect({key: {} for key in known})
-        local = [copies[0] for copies in known.values()]
+    def read(self, nodes: tuple[NodeId, ...], known: Found) -> Steps[Reading]:
+        """Add the copies of these nodes and the local ones."""
+        rows = [(key, copies[0]) for key, copies in known.items()]
         request = partial(CopyGets, COPY_GETS, epoch=self._state.rings.epoch, absent=(), since_ms=0)
-        return [self._check.begin((*known,), local, nodes, collect, now_ms, request)]
+        items = yield from self._check.read(rows, nodes, request)
+        found = Found()
+        for key, copies in items.items():
+            local, refusal = self._read_local(key)
+            if len(copies) == len(nodes) and not refusal:
+                found[key] = [*known[key], *filter(None, (local, *copies.values()))]
+        return found, items
 
-    def _find_extended(self, found: _Found, over_ms: int) -> Extended:
+    def select_current(self, place: Place, found: Found, over_ms: int) -> dict[ItemKey, bytes]:
+        """Return the local plain values that have every write that outlives `over_ms`."""
+        rule, window = self._state.tables[place.table].conflict_rule, self._state.window
+        current: dict[ItemKey, bytes] = {}
+        for key, copies in found.items():
+            data, *others = dict.fromkeys(copies)
+            with suppress(CorruptData):
+                if not others or not lacks_live_write(
+                    decode_record(data), map(decode_record, others), rule, window, over_ms
+                ):
+                    current[key] = data
+        return current
+
+    def find_extended(self, found: Found, over_ms: int) -> Extended:
+        """Return the entries that outlive `over_ms`, a time that has passed on every clock."""
         extended = Extended()
         for key, copies in found.items():
             with suppress(CorruptData):

@@ -17,19 +17,18 @@ See design/records.md#closing-gaps.
 
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
 
-from dynamo.component import Component
+from dynamo.component import Decision
 from dynamo.config import TableConfig
+from dynamo.exchanges import Ask, Exchanges, Reply, Task
 from dynamo.messages.anti_entropy import GcSafetyResponse
-from dynamo.messages.events import Broadcast, Effect
+from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
 from dynamo.model.effective_tables import list_holding_slots
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
-from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.safety_check import build_tree_request, list_vacated_members
 from dynamo.repair.handoff.hints import LocalCopies
 from dynamo.ring.joint import Rings
@@ -37,23 +36,10 @@ from dynamo.ring.joint import Rings
 OPEN_MAX = 64
 """Concurrent checks, of two round trips each. Raising it closes gaps sooner after a crash; lowering
 it sends fewer messages at once."""
+TIMEOUT_MS = 5000.0
 
 
-@dataclass(slots=True, eq=False)
-class _GapCheck:
-    key: ItemKey
-    record: bytes
-    tree: TreeName
-    others: set[NodeId]
-    """Non-owners, which may respond that they have nothing."""
-    vacated: set[NodeId]
-    """Those of them in a region that the table has left."""
-    owners: set[NodeId]
-    """The nodes of the second round."""
-    waiting: set[NodeId]
-
-
-class GapCompaction(Component):
+class GapCompaction(Exchanges):
     def __init__(
         self,
         me: NodeId,
@@ -68,14 +54,21 @@ class GapCompaction(Component):
         """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers.
         `everything` merges all local copies of an item. `close_gaps` closes a record's gaps unless
         it has changed."""
+        super().__init__()
         self.tag = tag
         self._me, self._rings, self._tables = me, rings, tables
         self._next_id, self._up = next_id, up
         self._everything, self._close_gaps = everything, close_gaps
-        self._open: dict[int, _GapCheck] = {}
+        self._open: set[ItemKey] = set()
 
-    def begin(self, key: ItemKey, record: bytes) -> list[Broadcast]:
+    def begin(self, key: ItemKey, record: bytes, now_ms: float) -> list[Decision]:
         """Start a check for a record that all owners were seen to have."""
+        return [] if key in self._open else self.start(self._check(key, record), now_ms)
+
+    def validate(self) -> None:
+        assert len(self.tasks) <= OPEN_MAX, "too many gap checks"
+
+    def _check(self, key: ItemKey, record: bytes) -> Task:
         table, rings = self._tables[table_of_key(key)], self._rings
         tree = partition_of_key(key), table.placement
         owners = set(rings.owners(*tree))
@@ -83,81 +76,28 @@ class GapCompaction(Component):
         has_agreed = table.serving == table.placement  # a shipment shows only W owners
         if has_agreed and rings.never_changed and not (table.sloppy and others):
             self._close_gaps(key, record)  # no hint or former owner can exist
-            return []
-        if rings.target is not None or self._me not in owners or len(self._open) >= OPEN_MAX:
-            return []
+            return
+        if rings.target is not None or self._me not in owners or len(self.tasks) >= OPEN_MAX:
+            return
         vacated, co_owners = set(list_vacated_members(rings, table)), owners - {self._me}
-        check = _GapCheck(key, record, tree, others, vacated, co_owners, waiting=others | co_owners)
-        if not self._up >= check.waiting or self._is_open(key) or self._has_other_version(check):
-            return []
-        return self._start_round(check)
+        if not self._up >= others | co_owners or self._everything(key) != (record, ""):
+            return
 
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Broadcast]:
-        """Count a non-owner's NO_HINT as a confirmation. Any other refusal ends the check."""
-        check = self._open.get(id)
-        if check is not None and cause == NO_HINT and node in check.others:
-            return self._answered(node, id)
-        self._open.pop(id, None)
-        return []
+        def objects(reply: Reply) -> bool:
+            if isinstance(reply.message, GcSafetyResponse):
+                return not reply.message.places
+            return not (reply.is_same or (reply.cause == NO_HINT and reply.node in others))
 
-    def same(self, node: NodeId, id: int, now_ms: float) -> list[Broadcast]:
-        """Count a node that has exactly this record."""
-        return self._answered(node, id)
-
-    def answered(
-        self, node: NodeId, id: int, record: bytes | None, now_ms: float
-    ) -> list[Broadcast]:
-        """End the check, because a node has another version."""
-        self._open.pop(id, None)
-        return []
-
-    def waits_for(self, id: int) -> bool:
-        return id in self._open
-
-    def on_safety_response(self, node: NodeId, message: GcSafetyResponse) -> list[Broadcast]:
-        """Count a member that has nothing of the item's tree. Otherwise end the check."""
-        if message.places:
-            return self._answered(node, message.id)
-        self._open.pop(message.id, None)
-        return []
-
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
-        """End the checks that need this peer."""
-        for id in [id for id, check in self._open.items() if node in check.waiting | check.owners]:
-            del self._open[id]
-        return []
-
-    def validate(self) -> None:
-        assert len(self._open) <= OPEN_MAX, "too many gap checks"
-        for check in self._open.values():
-            assert check.waiting, "a finished gap check is still open"
-
-    def _has_other_version(self, check: _GapCheck) -> bool:
-        return self._everything(check.key) != (check.record, "")
-
-    def _is_open(self, key: ItemKey) -> bool:
-        return any(check.key == key for check in self._open.values())
-
-    def _start_round(self, check: _GapCheck) -> list[Broadcast]:
-        """Send the next round, or close the gaps if no node remains."""
-        if not check.waiting:
-            if not self._has_other_version(check):
-                self._close_gaps(check.key, check.record)
-            return []
-        id = self._next_id()
-        self._open[id] = check
-        by_key = ReplicaGet(REPLICA_GET, id, check.key, check.record[:DIGEST_BYTES])
-        by_tree = build_tree_request(id, self._rings.epoch, check.tree)
-        groups = (check.waiting - check.vacated, by_key), (check.waiting & check.vacated, by_tree)
-        return [Broadcast(tuple(sorted(nodes)), request) for nodes, request in groups if nodes]
-
-    def _answered(self, node: NodeId, id: int) -> list[Broadcast]:
-        check = self._open.get(id)
-        if check is None:
-            return []
-        check.waiting.discard(node)
-        if check.waiting:
-            return []
-        del self._open[id]
-        check.waiting, check.owners = check.owners, set()
-        return self._start_round(check)
+        for nodes in others | co_owners, co_owners:
+            id = self._next_id()
+            by_key = ReplicaGet(REPLICA_GET, id, key, record[:DIGEST_BYTES])
+            by_tree = build_tree_request(id, rings.epoch, tree)
+            ask = Ask([Broadcast(tuple(sorted(nodes - vacated)), by_key)], TIMEOUT_MS, objects)
+            ask.add(Broadcast(tuple(sorted(nodes & vacated)), by_tree))
+            self._open.add(key)
+            yield ask
+            self._open.remove(key)
+            if ask.pending or any(map(objects, ask.replies)):
+                return
+        if self._everything(key) == (record, ""):
+            self._close_gaps(key, record)

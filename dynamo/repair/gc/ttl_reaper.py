@@ -14,12 +14,13 @@ own copy instead (`stripper`). The value then waits in another queue, which cost
 is over. A document is never stripped, and waits whole.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 from dynamo.due.queue import NEVER_MS
 from dynamo.due_job import DueJob, Place, Progress, Rows
 from dynamo.errors import CorruptData
+from dynamo.exchanges import Steps
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET, REPLICA_PUTS, ReplicaPuts
 from dynamo.messages.events import Broadcast, Effect
 from dynamo.model.hlc import LOGICAL_BITS
@@ -36,7 +37,7 @@ from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.gc.document_check import DocumentCheck, Extended
 from dynamo.repair.gc.due_times import find_expiry_due, find_stripped_due
-from dynamo.repair.gc.expiry_check import TIMEOUT_MS, Copies, ExpiryCheck, Reap
+from dynamo.repair.gc.expiry_check import Copies, ExpiryCheck
 from dynamo.repair.gc.expiry_view import ExpiryView
 from dynamo.repair.gc.stripper import Stripper
 
@@ -88,48 +89,56 @@ class TtlReaper(DueJob):
             return NEVER_MS
 
     def count_in_flight(self, now_ms: float) -> int:
-        return self._check.count_items(now_ms)
+        return self._check.items_in_flight
 
     def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
         keys, over_ms = tuple([key for key, _ in rows]), self._over_ms()
         if not self._can_confirm(place, now_ms):
-            for key in keys:
-                self._strip(key)
+            self._strip_all(keys)
             return Progress([], started=keys)
-        if self._has_documents(place) and self._state.protocol >= V_DOCUMENT_EXPIRY:
-            reap = partial(self._reap, place, over_ms)
-            return Progress(self._documents.begin(place, rows, over_ms, reap, now_ms), started=keys)
-        if self._needs_every_holder(place):
-            then = partial(self._continue_screened, place, over_ms, now_ms)
-            effects = self._documents.screen_values(place, rows, over_ms, then, now_ms)
-            return Progress(effects, started=keys)
-        finish = partial(self._finish, place, over_ms, now_ms)
-        return Progress(self._read_owners(place, rows, finish, now_ms), started=keys)
+        expire = partial(self._expire, place, over_ms, now_ms)
+        return Progress(self._check.start(self._check.run(rows, expire), now_ms), started=keys)
 
-    def _continue_screened(
-        self,
-        place: Place,
-        over_ms: int,
-        began_ms: float,
-        rows: Rows,
-        waiting: list[ItemKey],
-        is_refused: bool,
-    ) -> list[Effect]:
-        """Strip the items that a member has extended or refused, and confirm the `rows`."""
+    def _expire(
+        self, place: Place, over_ms: int, began_ms: float, rows: Rows
+    ) -> Steps[Collection[ItemKey]]:
+        """Delete or strip the items that one response has room for, and return their keys."""
+        documents, read = self._documents, None
         if place.table not in self._tables:
-            return []
-        for key in waiting:
-            self._strip(key)
-        if is_refused:
-            self._refused_ms[place] = began_ms
-        finish = partial(self._finish, place, over_ms, began_ms)
-        return self._read_owners(place, rows, finish, began_ms + TIMEOUT_MS) if rows else []
+            return ()
+        if self._has_documents(place) and self._state.protocol >= V_DOCUMENT_EXPIRY:
+            return (yield from self._expire_documents(place, over_ms, rows))
+        co_owners = self._list_co_owners(place)
+        if self._needs_every_holder(place):
+            found, read = yield from documents.read_holders(place, rows)
+            if not read or place.table not in self._tables:
+                return ()
+            current = documents.select_current(place, found, over_ms)
+            if not found:
+                self._refused_ms[place] = began_ms
+            self._strip_all(key for key in read if key not in current)
+            rows = [*current.items()]
+        items = yield from self._check.read(rows, co_owners)
+        if items and place.table in self._tables:
+            reported = {key: each for key, each in items.items() if len(each) == len(co_owners)}
+            if not reported:
+                self._refused_ms[place] = began_ms
+            self._strip_all(key for key in items if key not in reported)
+            yield from self._reap(place, over_ms, reported)
+        return read or items
 
-    def _read_owners(self, place: Place, rows: Rows, finish: Reap, now_ms: float) -> list[Effect]:
-        keys, local = tuple([key for key, _ in rows]), [data for _, data in rows]
-        if not (co_owners := self._list_co_owners(place)):
-            return finish({key: {} for key in keys})
-        return [self._check.begin(keys, local, co_owners, finish, now_ms)]
+    def _expire_documents(
+        self, place: Place, over_ms: int, rows: Rows
+    ) -> Steps[Collection[ItemKey]]:
+        documents = self._documents
+        co_owners, has_members = documents.list_co_owners(place), documents.list_members(place)
+        found, read = yield from documents.read_holders(place, rows)
+        items = read
+        if found and has_members:  # an owner may have a hint too
+            found, items = yield from documents.read(co_owners, found)
+        if extended := documents.find_extended(found, over_ms):
+            yield from self._reap(place, over_ms, {key: items[key] for key in extended}, extended)
+        return read
 
     def _can_confirm(self, place: Place, now_ms: float) -> bool:
         """Return whether this node is an owner, and all others are likely to report their items."""
@@ -161,19 +170,9 @@ class TtlReaper(DueJob):
     def _list_co_owners(self, place: Place) -> tuple[NodeId, ...]:
         return tuple([node for node in self._list_owners(place) if node != self._state.me])
 
-    def _finish(
-        self, place: Place, over_ms: int, began_ms: float, items: dict[ItemKey, Copies]
-    ) -> list[Effect]:
-        """Delete from the items that every co-owner has reported, and strip the others."""
-        if place.table not in self._tables:
-            return []
-        needed = len(self._list_co_owners(place))
-        refused = [key for key, copies in items.items() if len(copies) < needed]
-        for key in refused:
+    def _strip_all(self, keys: Iterable[ItemKey]) -> None:
+        for key in keys:
             self._strip(key)
-        if len(refused) == len(items):
-            self._refused_ms[place] = began_ms
-        return self._reap(place, over_ms, {key: items[key] for key in items if key not in refused})
 
     def _strip(self, key: ItemKey) -> bytes | None:
         """Return the stored record. Change streams report an expiry once, when it is deleted."""

@@ -27,9 +27,9 @@ def _use_local_clock(self: ClusterTime, local: Instant) -> Instant:
     return local
 
 
-def _report_equal(check: Any) -> tuple[Any, ...]:
-    pairs = zip(check.keys, check.local, strict=True)
-    return {key: dict.fromkeys(check.co_owners, data) for key, data in pairs}, ()
+def _report_equal(keys: Any, local: Any, responses: Any) -> tuple[Any, ...]:
+    pairs = zip(keys, local, strict=True)
+    return {key: dict.fromkeys(responses, data) for key, data in pairs}, ()
 
 
 def _drop_expired(record: Record, now_ms: int) -> Record:

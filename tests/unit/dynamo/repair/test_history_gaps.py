@@ -9,7 +9,7 @@ from dynamo.messages.kv import ReplicaGet
 from dynamo.model.types import ItemKey, NodeId, TableId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
-from dynamo.repair.gc.history_gaps import OPEN_MAX, GapCompaction
+from dynamo.repair.gc.history_gaps import OPEN_MAX, TIMEOUT_MS, GapCompaction
 from dynamo.repair.handoff.hints import READDRESSING, LocalCopies
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Member, Ring
@@ -43,7 +43,7 @@ class World:
         )
 
     def begin(self, key: ItemKey = KEY) -> list[Broadcast]:
-        sent = self.compaction.begin(key, RECORD)
+        sent = self.compaction.begin(key, RECORD, 0.0)
         self.compaction.validate()
         return sent
 
@@ -161,6 +161,16 @@ def test_link_loss_aborts() -> None:
         assert not world.no_hint(N11, request)
         assert not world.no_hint(N3, request)
         assert not world.closed
+
+
+def test_a_silent_member_ends_the_check() -> None:
+    world = World()
+    again = world.pass_first_round()
+    world.same(N2, again)
+    world.compaction.advance(world.up, TIMEOUT_MS)
+    world.same(N10, again)
+    assert not world.closed
+    assert world.begin()
 
 
 def test_unreachable_member_prevents_the_check() -> None:
