@@ -11,25 +11,27 @@ A node samples about 15 get requests a second, and at most one in ten.
 A missed write counts only if at least W owners have stored it. A write's age is calculated from its
 timestamp, so a wrong clock on the writer makes the age inaccurate.
 
-See design/security.md#measured-staleness.
+See design/requests.md#measured-staleness.
 """
 
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.component import Component, Decision
 from dynamo.config import TableConfig
 from dynamo.coordination.load_meter import SampledRead
+from dynamo.coordination.reads.quorum_read import compute_digest
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import CorruptData
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, Reply, Task
 from dynamo.messages.events import Broadcast
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.stale_reads import count_sample
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.records.codec import DIGEST_BYTES, decode_record, live_payloads
+from dynamo.records.codec import decode_record, live_payloads
 from dynamo.records.record import OVERWRITTEN, Record, merge, operation_stamp
 from dynamo.ring.joint import Rings
 
@@ -47,18 +49,15 @@ class _Sample(NamedTuple):
     ignores_notices: bool
     """Whether the reader accepts the answers of such owners, as earlier releases do."""
     answers: dict[NodeId, bytes | None]
-    pending: list[NodeId]
 
 
-class StalenessSampler(Component):
+class StalenessSampler(Exchanges):
     tag = SHARED
 
     def __init__(self, state: CoordinatorState, ready: AbstractSet[PartitionId]) -> None:
         """`ready` is the live set of readable partitions."""
+        super().__init__()
         self._state, self._ready = state, ready
-        self._open: dict[int, _Sample] = {}
-        """Oldest first."""
-        self._unsent: list[int] = []
         self.tables_changed()
 
     def add(self, read: SampledRead, now: Instant) -> None:
@@ -71,54 +70,15 @@ class StalenessSampler(Component):
         owners = state.owners(partition, table)
         if len(owners) == 1:
             return
-        peers = [node for node in owners if node in state.peers.up]
-        sample = _Sample(key, table, read.weight, now, set(), read.ignores_notices, {}, peers)
+        sample = _Sample(key, table, read.weight, now, set(), read.ignores_notices, {})
         if state.me in owners and partition in self._ready:
             try:
                 sample.answers[state.me] = state.store.get(key)
             except CorruptData:
                 return  # the read has reported it
-        if len(self._open) >= OPEN_MAX:
-            self._finish(next(iter(self._open)), now.monotonic_ms)
-        self._open[id := state.shared_ids.next()] = sample
-        self._unsent = [*self._unsent[1 - OPEN_MAX :], id]
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        unsent, self._unsent = self._unsent, []
-        decisions = [each for id in unsent if id in self._open for each in self._ask(id, now_ms)]
-        while (due_ms := self.deadline()) is not None and due_ms <= now_ms:
-            self._finish(next(iter(self._open)), now_ms)
-        return decisions
-
-    def deadline(self) -> float | None:
-        if not self._open:
-            return None
-        taken_ms = next(iter(self._open.values())).taken.monotonic_ms
-        return taken_ms if self._unsent else taken_ms + self._state.timing.request_timeout_ms
-
-    def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
-        if (sample := self._open.get(id)) is None:
-            return []
-        return self.answered(node, id, sample.answers.get(self._state.me), now_ms)
-
-    def answered(
-        self, node: NodeId, id: int, record: bytes | None, now_ms: float
-    ) -> list[Decision]:
-        if (sample := self._open.get(id)) is not None and node in sample.pending:
-            sample.answers[node] = record
-            if self._state.freshness.is_behind(node, sample.table.id):
-                sample.behind.add(node)
-            self._stop_waiting(node, id, now_ms)
-        return []
-
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        self._stop_waiting(node, id, now_ms)
-        return []
-
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        for id in list(self._open):
-            self._stop_waiting(node, id, now_ms)
-        return []
+        if len(self.tasks) >= OPEN_MAX:
+            self.interrupt(next(iter(self.tasks)), now.monotonic_ms)
+        self.start(self._compare(sample, owners), now.monotonic_ms)
 
     def tables_changed(self) -> None:
         totals = self._state.load.staleness
@@ -126,30 +86,30 @@ class StalenessSampler(Component):
             del totals[id]
 
     def validate(self) -> None:
-        assert len(self._open) <= OPEN_MAX, "too many samples are open"
+        assert len(self.tasks) <= OPEN_MAX, "too many samples are open"
 
-    def _ask(self, id: int, now_ms: float) -> list[Decision]:
-        state, freshness, sample = self._state, self._state.freshness, self._open[id]
-        decisions: list[Decision] = [*freshness.refresh(now_ms)]
-        if freshness.is_behind(state.me, sample.table.id):
-            sample.behind.add(state.me)
-        if sample.behind or not sample.answers:
-            decisions += freshness.watch(sample.pending, state.versions)
-        if not sample.pending:
-            self._finish(id, now_ms)
-            return decisions
+    def _compare(self, sample: _Sample, owners: Sequence[NodeId]) -> Task:
+        state, freshness = self._state, self._state.freshness
         local = sample.answers.get(state.me)
-        request = ReplicaGet(REPLICA_GET, id, sample.key, local[:DIGEST_BYTES] if local else None)
-        return [*decisions, Broadcast(tuple(sample.pending), request)]
 
-    def _stop_waiting(self, node: NodeId, id: int, now_ms: float) -> None:
-        if (sample := self._open.get(id)) is not None and node in sample.pending:
-            sample.pending.remove(node)
-            if not sample.pending:
-                self._finish(id, now_ms)
+        def add_answer(reply: Reply) -> None:
+            if not reply.cause:
+                sample.answers[reply.node] = local if reply.is_same else reply.record
+                if freshness.is_behind(reply.node, sample.table.id):
+                    sample.behind.add(reply.node)
 
-    def _finish(self, id: int, now_ms: float) -> None:
-        sample = self._open.pop(id)
+        with suppress(Interrupted):
+            yield Pause(0.0)  # `add` can send nothing
+            yield from freshness.refresh(self.now_ms)
+            if freshness.is_behind(state.me, sample.table.id):
+                sample.behind.add(state.me)
+            peers = [node for node in owners if node in state.peers.up]
+            if sample.behind or not sample.answers:
+                yield from freshness.watch(peers, state.versions)
+            get = ReplicaGet(
+                REPLICA_GET, state.shared_ids.next(), sample.key, compute_digest(local)
+            )
+            yield Ask([Broadcast(tuple(peers), get)], state.timing.request_timeout_ms, add_answer)
         table, answers = sample.table, list(sample.answers.values())
         if not answers or table.id not in self._state.tables:
             return
@@ -163,7 +123,7 @@ class StalenessSampler(Component):
             except CorruptData:
                 is_verified = False
         counts = count_sample(sample.weight, age_ms, at_r1_ms, is_verified=is_verified)
-        self._state.load.count_staleness(table.id, counts, now_ms)
+        self._state.load.count_staleness(table.id, counts, self.now_ms)
 
     def _measure_age_ms(self, sample: _Sample, r: int, avoided: AbstractSet[NodeId]) -> int:
         """Return the age of the oldest write that a read at this R misses, or 0."""
