@@ -7,14 +7,17 @@ in time, the page is sent as it is.
 See design/requests.md#queries-and-scans.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Decision, Handler
 from dynamo.config import TableConfig
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
-from dynamo.messages.events import Effect, Send
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Task
+from dynamo.messages.events import Send, Source
 from dynamo.messages.query import (
     EMPTY_CHECK,
     EMPTY_CHECK_PARTITIONS_MAX,
@@ -23,7 +26,7 @@ from dynamo.messages.query import (
     QueryResponse,
 )
 from dynamo.model.keys import table_bounds
-from dynamo.model.types import Instant, NodeId, PartitionId, TableId
+from dynamo.model.types import NodeId, PartitionId, TableId
 from dynamo.protocol import PROTOCOL_MIN, V_EMPTY_PARTITIONS
 
 PEERS_MAX = 12
@@ -35,33 +38,35 @@ OVERLAP_PARTITIONS = 4
 regions reads 64 partitions at once, and each would check the rest of a sparse table again."""
 
 
-class _PendingPage:
-    __slots__ = ("asked", "end", "first", "response", "table", "until_ms")
+@dataclass(slots=True, eq=False)
+class _Extension:
+    """The partitions from `first` to before `end` are empty, once `asked` have confirmed it."""
 
-    def __init__(self, response: Send, table: TableId, first: int, until_ms: float) -> None:
-        self.response, self.table, self.until_ms = response, table, until_ms
-        self.first = self.end = first
-        """The partitions from `first` to before `end` are empty, once `asked` have confirmed it."""
-        self.asked: dict[NodeId, list[PartitionId]] = {}
+    client: Source
+    table: TableId
+    first: int
+    end: int
+    asked: dict[NodeId, list[PartitionId]]
 
-    def covers(self, other: "_PendingPage") -> bool:
+    def covers(self, other: "_Extension") -> bool:
         """Return whether the same client and table have the other page within this extension."""
-        is_related = (self.response.to, self.table) == (other.response.to, other.table)
+        is_related = (self.client, self.table) == (other.client, other.table)
         return is_related and self.first < other.first < self.end
 
 
-class EmptyPartitionSkipper(Component):
+class EmptyPartitionSkipper(Exchanges):
     tag = SHARED
 
     def __init__(
         self, state: CoordinatorState, is_empty: Callable[[PartitionId, TableId], bool]
     ) -> None:
         """`is_empty` returns whether the local replica counts for reads and has no row."""
+        super().__init__()
         self._state, self._is_empty = state, is_empty
-        self._open: dict[int, _PendingPage] = {}
+        self._open: list[_Extension] = []
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {EmptyCount: self._on_count}
+        return {EmptyCount: self.on_response}
 
     def precedes_empty(self, table: TableConfig, partition: PartitionId) -> bool:
         """Return whether this node has a replica of the next partition, and that is empty.
@@ -81,39 +86,29 @@ class EmptyPartitionSkipper(Component):
         r: int,
         now_ms: float,
         wait_ms: float,
-    ) -> list[Effect]:
+    ) -> list[Decision]:
         """Send the last page of a partition, extended if that is possible in `wait_ms`."""
-        state = self._state
-        page = _PendingPage(response, table.id, partition + 1, now_ms + wait_ms)
+        page = _Extension(response.to, table.id, partition + 1, partition + 1, {})
         if len(self._open) < PENDING_MAX:
             self._plan(page, table, r, now_ms)
-        if not page.asked:
-            return [_build_response(page)]
-        id = state.shared_ids.next()
-        self._open[id] = page
-        for node in page.asked:
-            state.peers.record_request(node, now_ms)
-        return [
-            Send(node, EmptyCheck(EMPTY_CHECK, id, state.ring.epoch, table.id, tuple(partitions)))
-            for node, partitions in page.asked.items()
-        ]
+        return self.start(self._confirm(page, response, wait_ms), now_ms)
 
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
-        return self._count(node, id, 0)
+    def _confirm(self, page: _Extension, response: Send, wait_ms: float) -> Task:
+        state, ask = self._state, Ask((), wait_ms)
+        head = EMPTY_CHECK, state.shared_ids.next(), state.ring.epoch, page.table
+        for node, partitions in page.asked.items():
+            state.peers.record_request(node, self.now_ms)
+            ask.add(Send(node, EmptyCheck(*head, tuple(partitions))))
+        self._open.append(page)
+        with suppress(Interrupted):
+            yield ask
+        self._open.remove(page)
+        for reply in ask.replies:
+            empty = _count_empty(reply)
+            page.end = min([page.end, *page.asked[reply.node][empty : empty + 1]])
+        yield response if ask.pending or page.end == page.first else _end_page(response, page)
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
-        return [effect for id in list(self._open) for effect in self._count(node, id, 0)]
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        return self._abandon([id for id, page in self._open.items() if page.until_ms <= now_ms])
-
-    def fail_in_flight(self, now_ms: float) -> list[Effect]:
-        return self._abandon(list(self._open))
-
-    def deadline(self) -> float | None:
-        return min((page.until_ms for page in self._open.values()), default=None)
-
-    def _plan(self, page: _PendingPage, table: TableConfig, r: int, now_ms: float) -> None:
+    def _plan(self, page: _Extension, table: TableConfig, r: int, now_ms: float) -> None:
         """Choose a quorum for each following partition, up to the first that has a local row."""
         state, links = self._state, self._state.versions.links
         able = [
@@ -122,7 +117,7 @@ class EmptyPartitionSkipper(Component):
             if links.get(node, PROTOCOL_MIN) >= V_EMPTY_PARTITIONS
         ]
         peers = state.peers.by_preference(able, now_ms)
-        is_covered = any(each.covers(page) for each in self._open.values())
+        is_covered = any(each.covers(page) for each in self._open)
         reach = OVERLAP_PARTITIONS if is_covered else EMPTY_CHECK_PARTITIONS_MAX
         last = min(state.ring.partitions, page.first + reach)
         for partition in map(PartitionId, range(page.first, last)):
@@ -140,25 +135,13 @@ class EmptyPartitionSkipper(Component):
                 page.asked.setdefault(node, []).append(partition)
             page.end = partition + 1
 
-    def _on_count(self, source: NodeId, message: EmptyCount, now: Instant) -> list[Effect]:
-        return self._count(source, message.id, message.empty)
 
-    def _count(self, node: NodeId, id: int, empty: int) -> list[Effect]:
-        page = self._open.get(id)
-        if page is None or node not in page.asked:
-            return []
-        page.end = min([page.end, *page.asked.pop(node)[empty : empty + 1]])
-        return [] if page.asked else [_build_response(self._open.pop(id))]
-
-    def _abandon(self, ids: Sequence[int]) -> list[Effect]:
-        return [self._open.pop(id).response for id in ids]
+def _count_empty(reply: Reply) -> int:
+    return reply.message.empty if isinstance(reply.message, EmptyCount) else 0
 
 
-def _build_response(page: _PendingPage) -> Send:
+def _end_page(response: Send, page: _Extension) -> Send:
     """End the page at the start of the last empty partition, as protocol 9 clients can follow."""
-    to, response = page.response
-    if page.end == page.first:
-        return page.response
-    assert isinstance(response, QueryResponse), "only a page can be extended"
+    assert isinstance(response.message, QueryResponse), "only a page can be extended"
     upto, _ = table_bounds(PartitionId(page.end - 1), page.table)
-    return Send(to, response._replace(upto=upto))
+    return Send(response.to, response.message._replace(upto=upto))

@@ -2,8 +2,7 @@
 
 import pytest
 
-from dynamo.coordination.reads import query
-from dynamo.coordination.reads.empty_partitions import EmptyPartitionSkipper
+from dynamo.coordination.reads import empty_partitions, query
 from dynamo.coordination.reads.pages import tally_votes
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.testing.runner.strong_scenario import draw_collection_config
@@ -44,8 +43,5 @@ def test_skipped_partitions_are_linearizable_reads(monkeypatch: pytest.MonkeyPat
     results = [run(seed) for seed in range(6)]
     assert not [result.violation for result in results if result.violation]
     assert sum(result.outcomes["query skipped"] for result in results)
-    count = EmptyPartitionSkipper._count
-    monkeypatch.setattr(
-        EmptyPartitionSkipper, "_count", lambda self, node, id, _: count(self, node, id, 1000)
-    )
+    monkeypatch.setattr(empty_partitions, "_count_empty", lambda _: 1000)
     assert any("not linearizable" in run(seed).violation for seed in range(20))
