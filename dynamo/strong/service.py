@@ -145,9 +145,7 @@ class StrongCoordinator(Component):
                 state, self._requests, self._proposer, self._timers, next_forward_id
             )
         self._propose = self._proposer.add if self._router is None else self._router.route
-        self._versions = VersionReader(
-            state, self._requests, self._proposer, self._timers, next_id, self._settle
-        )
+        self._versions = VersionReader(state, self._requests, self._proposer, next_id, self._settle)
         self._reads: dict[int, _PendingRead] = {}
         self._repairs: dict[ItemKey, BallotFields | None] = {}
 
@@ -173,9 +171,7 @@ class StrongCoordinator(Component):
             AcceptedBatch: self._on_accepted_batch,
             BallotRejected: self._on_ballot_rejected,
             StrongVersions: self._on_versions,
-            ReplicaVersionsResponse: lambda s, m, now: self._versions.on_response(
-                s, m, now.monotonic_ms
-            ),
+            ReplicaVersionsResponse: self._versions.on_response,
         }
 
     def take_forwarded(
@@ -186,16 +182,16 @@ class StrongCoordinator(Component):
             return self._router.on_response(response, now.monotonic_ms)
         return otherwise(source, response, now)
 
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._proposer.follow_links(up)
-        effects: list[Effect] = []
+        effects = self._versions.advance(up, now_ms)
         for request in self._request_timers.due(now_ms):
             effects += self._expire(request, now_ms)
         for id in self._read_timers.due(now_ms):
             effects += self._fall_back_to_write(id, now_ms)
         for callback in self._timers.due(now_ms):
             effects += callback(now_ms)
-        return effects + self._proposer.restart_late_rounds(now_ms)
+        return [*effects, *self._proposer.restart_late_rounds(now_ms)]
 
     def deadline(self) -> float | None:
         self._request_timers.skip_to(_OPEN_REQUESTS)
@@ -205,11 +201,13 @@ class StrongCoordinator(Component):
             self._read_timers.deadline(),
             self._timers.deadline(),
             self._proposer.deadline(),
+            self._versions.deadline(),
         )
         return min([due_ms for due_ms in deadlines if due_ms is not None], default=None)
 
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
-        effects = self._proposer.on_link_lost(node, now_ms) + self._versions.lost(node, now_ms)
+    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
+        effects: list[Decision] = [*self._proposer.on_link_lost(node, now_ms)]
+        effects += self._versions.lost(node, reason, now_ms)
         for id in list(self._reads):
             effects += self._on_read_refused(node, id, now_ms)
         if self._router is not None:
@@ -221,12 +219,11 @@ class StrongCoordinator(Component):
             return self._on_read_refused(node, id, now_ms, votes=cause == ONLY_COPIED)
         return self._proposer.refused(node, id, cause, now_ms)
 
-    def fail_in_flight(self, now_ms: float) -> list[Effect]:
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
         """Fail all requests on a ring change; clients retry against the new ring."""
         changed = Failure(Code.WRONG_RING, "the ring has changed")
-        effects = self._proposer.fail_in_flight(changed, now_ms) + self._versions.fail_in_flight(
-            changed, now_ms
-        )
+        effects = self._versions.fail_in_flight(now_ms)
+        effects += self._proposer.fail_in_flight(changed, now_ms)
         for pending in self._reads.values():
             effects += self._requests.fail(pending.request, changed, now_ms)
         self._reads.clear()
@@ -362,11 +359,13 @@ class StrongCoordinator(Component):
             Broadcast(nodes, AcceptorStateRequest(ACCEPTOR_STATE_REQUEST, id, key, epoch, known[:]))
         ]
 
-    def _on_versions(self, source: Source, message: StrongVersions, now: Instant) -> list[Effect]:
+    def _on_versions(
+        self, source: Source, message: StrongVersions, now: Instant
+    ) -> Sequence[Decision]:
         request = self._admit(source, message, now)
         if isinstance(request, list):
             return request
-        return self._versions.begin(request, message, now.monotonic_ms)
+        return self._versions.start(self._versions.serve(request, message), now.monotonic_ms)
 
     def _admit(
         self, source: Source, message: StrongMessage, now: Instant

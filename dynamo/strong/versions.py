@@ -9,9 +9,9 @@ See design/strong-tables.md#every-version-of-a-strong-item.
 """
 
 from collections.abc import Callable
-from functools import partial
 
 from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, Reply, Steps, Task
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.versions import (
     REPLICA_VERSIONS_REQUEST,
@@ -32,8 +32,8 @@ from dynamo.model.cursors import (
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot
-from dynamo.strong.chain import VersionChain, VersionPage, VersionQuery
-from dynamo.strong.proposers import Proposer, Timers, quorum_failure
+from dynamo.strong.chain import VersionChain, VersionQuery
+from dynamo.strong.proposers import Proposer, quorum_failure
 from dynamo.strong.requests import CoordinatorView, RequestTracker, StrongRequest
 
 RESPONSE_GRACE_MS = 100.0
@@ -43,113 +43,99 @@ SETTLE_MS = 10.0
 """Initial delay, doubling, between a no-op round and the next query. Raising it delays changes;
 lowering it causes more rounds if an owner is slow."""
 
+_FORGOTTEN = Failure(Code.CURSOR_TOO_OLD, "versions after the cursor are no longer retained")
+
 Settle = Callable[[ItemKey, float], list[Effect]]
 
 
-class _PendingQuery:
-    __slots__ = ("answered", "chain", "cursor", "message", "pause_ms", "pending", "request")
+class VersionReader(Exchanges):
+    """A part of `StrongCoordinator`, which ends the requests that time out."""
 
-    def __init__(self, request: StrongRequest, message: StrongVersions, cursor: Cursor) -> None:
-        self.request, self.message, self.cursor = request, message, cursor
-        self.chain: VersionChain
-        self.pending: set[NodeId] = set()
-        self.answered: set[NodeId] = set()
-        self.pause_ms = SETTLE_MS
-
-
-class VersionReader:
     def __init__(
         self,
         state: CoordinatorView,
         requests: RequestTracker,
         proposer: Proposer,
-        timers: Timers,
         next_id: Callable[[], int],
         settle: Settle,
     ) -> None:
         """`settle` starts a no-op round for an item."""
+        super().__init__()
         self._state, self._requests, self._proposer = state, requests, proposer
-        self._timers, self._next_id, self._settle = timers, next_id, settle
-        self._open: dict[int, _PendingQuery] = {}
-        """Queries by the id of their current request or scheduled retry."""
+        self._next_id, self._settle = next_id, settle
 
-    def begin(self, request: StrongRequest, message: StrongVersions, now_ms: float) -> list[Effect]:
+    def serve(self, request: StrongRequest, message: StrongVersions) -> Task:
         try:
-            cursor = decode_cursor(message.cursor)
+            yield from self._resolve(request, message, decode_cursor(message.cursor))
         except InvalidRequest as error:
-            failure = Failure(Code.INVALID_REQUEST, str(error))
-            return self._requests.fail(request, failure, now_ms)
-        return self._send_query(_PendingQuery(request, message, cursor), now_ms)
+            yield from self._fail(request, Failure(Code.INVALID_REQUEST, str(error)))
+        except Interrupted:
+            yield from self._fail(request, Failure(Code.WRONG_RING, "the ring has changed"))
 
-    def on_response(
-        self, node: NodeId, message: ReplicaVersionsResponse, now_ms: float
-    ) -> list[Effect]:
-        query = self._open.get(message.id)
-        if query is None or node not in query.pending:
-            return []
-        query.pending.remove(node)
-        query.answered.add(node)
-        query.chain.add_response(node, message)
-        if (page := query.chain.resolve()) is not None:
-            del self._open[message.id]
-            return self._respond(query, page, now_ms)
-        return [] if query.pending else self._settle_or_fail(message.id, now_ms)
+    def _resolve(self, request: StrongRequest, message: StrongVersions, cursor: Cursor) -> Task:
+        pause_ms = SETTLE_MS
+        while request.is_open:
+            chain, silent = yield from self._query(request, message, cursor)
+            if (page := chain.resolve()) is not None:
+                versions, upto, left = page
+                response = VersionsResponse(VERSIONS_RESPONSE, request.id, versions, upto[:], left)
+                yield from self._requests.answer(request, response, self.now_ms)
+                return
+            voter_set = self._proposer.voter_set(request.key)
+            has_quorum = voter_set.is_quorum(self._proposer.reachable(voter_set))
+            if has_quorum and chain.is_open and request.is_open:
+                yield from self._settle(request.key, self.now_ms)
+                yield Pause(pause_ms + self._state.peers.round_trips.longest_ms)
+                pause_ms *= 2
+            elif has_quorum and chain.is_forgotten:
+                yield from self._fail(request, _FORGOTTEN)
+            else:
+                causes = dict.fromkeys(silent, "is silent")
+                yield from self._fail(request, quorum_failure(voter_set, causes))
 
-    def lost(self, node: NodeId, now_ms: float) -> list[Effect]:
-        effects: list[Effect] = []
-        for id, query in list(self._open.items()):
-            if node in query.pending:
-                query.pending.remove(node)
-                effects += [] if query.pending else self._settle_or_fail(id, now_ms)
-        return effects
+    def _query(
+        self, request: StrongRequest, message: StrongVersions, cursor: Cursor
+    ) -> Steps[tuple[VersionChain, list[NodeId]]]:
+        """Query the owners, and members that may have been owners since the cursor.
 
-    def fail_in_flight(self, failure: Failure, now_ms: float) -> list[Effect]:
-        """Fail all queries."""
-        queries = list(self._open.values())
-        self._open.clear()
-        return [
-            effect
-            for query in queries
-            for effect in self._requests.fail(query.request, failure, now_ms)
-        ]
-
-    def _send_query(self, query: _PendingQuery, now_ms: float) -> list[Effect]:
-        """Query the owners, and members that may have been owners since the cursor."""
-        state, cursor, message = self._state, query.cursor, query.message
-        if not query.request.is_open:
-            return []
-        key, epoch = query.request.key, state.rings.epoch
+        Also return those that are silent.
+        """
+        state, key, epoch = self._state, request.key, self._state.rings.epoch
         voter_set = self._proposer.voter_set(key)
         resized = state.resized.get(table_of_key(key), ())
         former = self._find_former_owners(cursor, table_of_key(key))
         gone = former.difference(state.rings.members)
         known, mark = Ballot(*message.known), Ballot(*message.mark)
-        query.chain = VersionChain(
+        chain = VersionChain(
             VersionQuery(known, mark, epoch, voter_set, former, gone, cursor.whole - 1, resized)
         )
-        nodes = former.union(voter_set.nodes)
-        query.pending = {each for each in nodes if each in state.peers.up}
-        if state.me in nodes:
-            query.pending.add(state.me)
-        query.answered.clear()
-        id = self._next_id()
-        self._open[id] = query
-        grace_ms = RESPONSE_GRACE_MS + state.peers.round_trips.to_farthest_ms(query.pending)
-        self._timers.add(now_ms + grace_ms, partial(self._on_timeout, id))
-        return [
-            Send(
-                node,
-                ReplicaVersionsRequest(
-                    REPLICA_VERSIONS_REQUEST,
-                    id,
-                    key,
-                    epoch,
-                    *find_position(cursor, node),
-                    message.known,
-                ),
-            )
-            for node in sorted(query.pending)
-        ]
+        answered: set[NodeId] = set()
+
+        def resolves(reply: Reply) -> bool:
+            if isinstance(reply.message, ReplicaVersionsResponse):
+                answered.add(reply.node)
+                chain.add_response(reply.node, reply.message)
+            return chain.resolve() is not None
+
+        nodes = sorted(former.union(voter_set.nodes) & {*state.peers.up, state.me})
+        ask = Ask((), RESPONSE_GRACE_MS + state.peers.round_trips.to_farthest_ms(nodes), resolves)
+        head = REPLICA_VERSIONS_REQUEST, self._next_id(), key, epoch
+        for node in nodes:
+            position = find_position(cursor, node)
+            ask.add(Send(node, ReplicaVersionsRequest(*head, *position, message.known)))
+        yield ask
+        # A node that is needed and responsive is probably just distant.
+        while (
+            request.is_open
+            and chain.resolve() is None
+            and not (voter_set.is_quorum(answered) and chain.is_open)
+            and not state.peers.silent.issuperset(ask.list_silent())
+        ):
+            yield ask.extend(RESPONSE_GRACE_MS, resolves)
+        return chain, ask.list_silent()
+
+    def _fail(self, request: StrongRequest, failure: Failure) -> list[Effect]:
+        return self._requests.fail(request, failure, self.now_ms)
 
     def _find_former_owners(self, cursor: Cursor, table: int) -> frozenset[NodeId]:
         """Return the nodes that may have logged a version that the current owners have not."""
@@ -162,46 +148,3 @@ class VersionReader:
             return frozenset()
         # An eviction resizes a table unless each version is on a majority of the other owners.
         return named if any(until > whole for until, _ in resized) else named - state.evicted
-
-    def _retry(self, id: int, now_ms: float) -> list[Effect]:
-        query = self._open.pop(id, None)
-        return [] if query is None else self._send_query(query, now_ms)
-
-    def _respond(self, query: _PendingQuery, page: VersionPage, now_ms: float) -> list[Effect]:
-        versions, upto, left = page
-        response = VersionsResponse(VERSIONS_RESPONSE, query.request.id, versions, upto[:], left)
-        return self._requests.answer(query.request, response, now_ms)
-
-    def _on_timeout(self, id: int, now_ms: float) -> list[Effect]:
-        """Stop waiting, unless a needed node is responsive and so probably just distant."""
-        query = self._open.get(id)
-        if query is None or not query.request.is_open:
-            self._open.pop(id, None)
-            return []
-        voter_set = self._proposer.voter_set(query.request.key)
-        is_needed = not (voter_set.is_quorum(query.answered) and query.chain.is_open)
-        if is_needed and query.pending.difference(self._state.peers.silent):
-            self._timers.add(now_ms + RESPONSE_GRACE_MS, partial(self._on_timeout, id))
-            return []
-        return self._settle_or_fail(id, now_ms)
-
-    def _settle_or_fail(self, id: int, now_ms: float) -> list[Effect]:
-        """Handle insufficient responses: retry after a no-op round if that can help, or fail."""
-        query = self._open.pop(id, None)
-        if query is None:
-            return []
-        voter_set = self._proposer.voter_set(query.request.key)
-        reachable = voter_set.is_quorum(self._proposer.reachable(voter_set))
-        if query.chain.is_open and reachable:
-            retry_id = self._next_id()
-            self._open[retry_id] = query
-            pause_ms = query.pause_ms + self._state.peers.round_trips.longest_ms
-            self._timers.add(now_ms + pause_ms, partial(self._retry, retry_id))
-            query.pause_ms *= 2
-            return self._settle(query.request.key, now_ms)
-        failure = quorum_failure(voter_set, dict.fromkeys(sorted(query.pending), "is silent"))
-        if reachable and query.chain.is_forgotten:
-            failure = Failure(
-                Code.CURSOR_TOO_OLD, "versions after the cursor are no longer retained"
-            )
-        return self._requests.fail(query.request, failure, now_ms)
