@@ -9,30 +9,29 @@ region of its table, and is refused without them.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Protocol
 
-from dynamo.component import Component, Decision
+from dynamo.component import Decision
 from dynamo.coordination.failures import RING_CHANGED, TIMED_OUT, UNREACHABLE, quorum_error_code
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import SHARED
-from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.follow_up import is_applied_locally
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.coordination.writes.record_builder import check_put, is_future_stamp
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Steps, Task
 from dynamo.messages.events import Broadcast, Effect, Send, Source
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, Put, ReplicaGet, ReplicaPut, failed
 from dynamo.messages.registry import Message
 from dynamo.model.placements import count_owners
-from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.model.types import Instant, OperationId
 from dynamo.records.codec import encode_record
 from dynamo.records.idempotency import flag_increment
-from dynamo.records.record import operation_state, resolve_operation
+from dynamo.records.record import Record, operation_state, resolve_operation
 from dynamo.records.restamping import newest_stamp, restamp
 from dynamo.ring.quorums import OwnerQuorum
-from dynamo.util.timers import TimerWheel
 
 _REGION_AWAY = Failure(
     Code.QUORUM_NOT_REACHED,
@@ -51,24 +50,7 @@ class LocalReplica(Protocol):
         """Merge a record into the local one."""
 
 
-@dataclass(slots=True)
-class _Lookup:
-    source: Source
-    request: Put
-    key: ItemKey
-    read: QuorumRead
-    answers_min: int
-    """Answers that suffice when the other owners are unavailable."""
-    deadline_ms: float
-    groups: list[OwnerQuorum]
-    """If the read spans regions: the owners that must answer in each."""
-
-    def lacks_region(self) -> bool:
-        answered = {node for node, _ in self.read.answers}
-        return not all(group.is_met(answered) for group in self.groups)
-
-
-class KeyedPuts(Component):
+class KeyedPuts(Exchanges):
     """Looks for an earlier attempt of each keyed put, then hands the put to `PutCoordinator`."""
 
     tag = SHARED
@@ -80,147 +62,110 @@ class KeyedPuts(Component):
         replica: LocalReplica,
         now: Callable[[], Instant],
     ) -> None:
-        self._state = state
-        self._puts = puts
-        self._replica = replica
-        self._now = now
-        self._ids = state.shared_ids
-        self._open: dict[int, _Lookup] = {}
-        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS)
+        super().__init__()
+        self._state, self._puts, self._replica, self._now = state, puts, replica, now
 
     def begin(self, source: Source, request: Put, now: Instant) -> list[Decision]:
-        """Ask the reachable owners for the item."""
+        return self.start(self._serve(source, request, now), now.monotonic_ms)
+
+    def admitted(self) -> int:
+        return len(self.tasks)
+
+    def _serve(self, source: Source, request: Put, now: Instant) -> Task:
+        state = self._state
+        result: Put | Failure | None = self._admit(source, request, now)
+        if result is None:
+            is_document = state.tables[request.table].conflict_rule == "crdt"
+            if is_document and increments_counter(request.payload or b""):
+                request = request._replace(operation=flag_increment(request.operation))
+            try:
+                result = yield from self._look_up(request)
+            except Interrupted:
+                result = RING_CHANGED
+            state.admission.leave(source)
+        if isinstance(result, Put):
+            yield from self._puts.begin(source, result, self._now())
+            return
+        state.metrics.put_failed.observe(0.0)
+        state.count_refusal(result)
+        if is_applied_locally(state, request):
+            result = result._replace(unknown=True)
+        yield Send(source, failed(request.id, result))
+
+    def _admit(self, source: Source, request: Put, now: Instant) -> Failure | None:
         state = self._state
         if (failure := check_put(state, request, now.wall_ms)) is not None:
-            return self._fail(source, request, failure)
-        table = state.tables[request.table]
+            return failure
+        partition, _ = state.place(request.table, request.key, request.sort_key)
+        if state.me not in state.owners(partition, state.tables[request.table]):
+            return Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
+        return state.admission.enter(source)
+
+    def _look_up(self, request: Put) -> Steps[Put | Failure]:
+        """Ask the reachable owners for the item, for at most half of the request's time."""
+        state, table = self._state, self._state.tables[request.table]
         partition, key = state.place(request.table, request.key, request.sort_key)
-        owners = state.owners(partition, table)
-        if state.me not in owners:
-            failure = Failure(Code.NOT_SERVING, "no owner is reachable to look up the key; retry")
-        if (failure := failure or state.admission.enter(source)) is not None:
-            return self._fail(source, request, failure)
-        if table.conflict_rule == "crdt" and increments_counter(request.payload or b""):
-            request = request._replace(operation=flag_increment(request.operation))
-        w = request.w or table.w
+        owners, w = state.owners(partition, table), request.w or table.w
         # An earlier attempt may have used the table's W, or this request's.
         quorum = state.quorum(partition, table, table.n_least - min(w, table.w) + 1)
-        groups: list[OwnerQuorum] = []
+        regions: list[OwnerQuorum] = []
         if request.strict and len(table.quorum_groups) > 1:
             least = min(w, table.w_least)
-            groups = [
+            regions = [
                 state.rings.regional_quorum(partition, n, max(count_owners(n) - least + 1, 1))
                 for n in table.quorum_groups
             ]
             owners = state.all_owners(partition, table)
-        read = QuorumRead(OwnerQuorum(len(owners)) if groups else quorum)
+        read = QuorumRead(OwnerQuorum(len(owners)) if regions else quorum)
         for node in owners:
             if node == state.me or node in state.peers.up:
                 read.ask(node)
             else:
                 read.causes.append((node, UNREACHABLE))
+        # So many answers suffice when the other owners are unavailable.
         answers_min = 1 if table.sloppy and not request.strict else min(w, quorum.needed)
-        id = self._ids.next()
+
+        def has_every_region() -> bool:
+            return all(each.is_met({node for node, _ in read.answers}) for each in regions)
+
+        def is_complete(reply: Reply) -> bool:
+            read.count(reply.node, reply.record, reply.cause)
+            if read.reached or (regions and has_every_region()):
+                return True
+            return len(read.answers) >= answers_min and state.peers.silent.issuperset(read.pending)
+
         timeout_ms = state.timeout_ms(request.deadline_ms)
-        deadline_ms = now.monotonic_ms + timeout_ms
-        self._open[id] = _Lookup(source, request, key, read, answers_min, deadline_ms, groups)
-        self._timers.add(now.monotonic_ms + timeout_ms / 2, id)
-        get = ReplicaGet(REPLICA_GET, id, key, None)
+        deadline_ms = self.now_ms + timeout_ms
+        get = ReplicaGet(REPLICA_GET, state.shared_ids.next(), key, None)
         peers = tuple(node for node in read.pending if node != state.me)
-        return [Broadcast(peers, get), Send(state.me, self._replica.get(get))]
-
-    def answered(
-        self, node: NodeId, id: int, record: bytes | None, now_ms: float
-    ) -> list[Decision]:
-        """Count an owner's record."""
-        if (lookup := self._open.get(id)) is None:
-            return []
-        lookup.read.answer(node, record)
-        return self._finish(id) if self._is_complete(lookup) else []
-
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """Stop waiting for an owner that cannot answer."""
-        if (lookup := self._open.get(id)) is None:
-            return []
-        lookup.read.refuse(node, cause)
-        return self._finish(id) if self._is_complete(lookup) else []
-
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        """Stop waiting for a disconnected owner."""
-        return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Finish the lookups that have used half of their request's time."""
-        due = [id for id in self._timers.due(now_ms) if id in self._open]
-        return [each for id in due for each in self._finish(id)]
-
-    def fail_in_flight(self, now_ms: float) -> list[Decision]:
-        decisions: list[Decision] = []
-        for id in list(self._open):
-            lookup = self._close(id)
-            decisions += self._fail(lookup.source, lookup.request, RING_CHANGED)
-        return decisions
-
-    def deadline(self) -> float | None:
-        return self._timers.deadline()
-
-    def admitted(self) -> int:
-        return len(self._open)
-
-    def _is_complete(self, lookup: _Lookup) -> bool:
-        read = lookup.read
-        silent = self._state.peers.silent
-        if read.reached or not read.pending:
-            return True
-        if lookup.groups and not lookup.lacks_region():
-            return True
-        return len(read.answers) >= lookup.answers_min and all(n in silent for n in read.pending)
-
-    def _finish(self, id: int) -> list[Decision]:
-        state = self._state
-        lookup = self._close(id)
-        now = self._now()
-        source = lookup.source
-        request = lookup.request
-        read = lookup.read
-        left_ms = int(lookup.deadline_ms - now.monotonic_ms)
-        if len(read.answers) < lookup.answers_min or left_ms <= 0:
-            failure = Failure(
-                quorum_error_code(read.causes) if left_ms > 0 else Code.DEADLINE_EXCEEDED,
-                needed=lookup.answers_min,
-                got=len(read.answers),
-                asked=len(read.asked),
-                causes=(*read.causes, *[(node, TIMED_OUT) for node in read.pending]),
-            )
-            return self._fail(source, request, failure)
-        if lookup.lacks_region():
-            causes = (*read.causes, *[(node, TIMED_OUT) for node in read.pending])
-            return self._fail(source, request, _REGION_AWAY._replace(causes=causes))
+        requests = Broadcast(peers, get), Send(state.me, self._replica.get(get))
+        yield Ask(requests, timeout_ms / 2, is_complete)
+        left_ms = int(deadline_ms - self.now_ms)
+        causes = (*read.causes, *[(node, TIMED_OUT) for node in read.pending])
+        if len(read.answers) < answers_min or left_ms <= 0:
+            code = quorum_error_code(read.causes) if left_ms > 0 else Code.DEADLINE_EXCEEDED
+            return Failure(code, "", answers_min, len(read.answers), len(read.asked), causes)
+        if not has_every_region():
+            return _REGION_AWAY._replace(causes=causes)
         try:
-            record, _ = read.merged(state.tables[request.table].conflict_rule, state.window)
+            record, _ = read.merged(table.conflict_rule, state.window)
         except CorruptData as error:
-            return self._fail(source, request, Failure(Code.CORRUPT_DATA, str(error)))
-        operation = resolve_operation(record, request.operation)
+            return Failure(Code.CORRUPT_DATA, str(error))
+        operation = self._choose_operation(
+            get, record, resolve_operation(record, request.operation)
+        )
+        return request._replace(operation=operation, deadline_ms=left_ms, retried=True)
+
+    def _choose_operation(
+        self, get: ReplicaGet, record: Record, operation: OperationId
+    ) -> OperationId:
+        """Return the put's id, and store the owners' merged record if that id depends on it."""
+        state, now = self._state, self._now()
         is_repeat, newest = operation_state(record, operation) is not None, newest_stamp(record)
         is_ahead = is_future_stamp(state, newest, now.wall_ms)
-        if is_ahead and not is_repeat:
-            # With a current stamp the key would be the item's oldest id and be forgotten first.
-            operation = restamp(operation, newest + 1)
         if is_repeat or is_ahead:
             # Best effort: without the merge the put adds a second dot under the same id.
-            repair = ReplicaPut(REPLICA_PUT, id, lookup.key, encode_record(record), b"")
+            repair = ReplicaPut(REPLICA_PUT, get.id, get.key, encode_record(record), b"")
             self._replica.put(state.me, repair, now.monotonic_ms)
-        request = request._replace(operation=operation, deadline_ms=left_ms, retried=True)
-        return self._puts.begin(source, request, now)
-
-    def _close(self, id: int) -> _Lookup:
-        lookup = self._open.pop(id)
-        self._state.admission.leave(lookup.source)
-        return lookup
-
-    def _fail(self, source: Source, request: Put, failure: Failure) -> list[Decision]:
-        self._state.metrics.put_failed.observe(0.0)
-        self._state.count_refusal(failure)
-        if is_applied_locally(self._state, request):
-            failure = failure._replace(unknown=True)
-        return [Send(source, failed(request.id, failure))]
+        # With a current stamp the key would be the item's oldest id and be forgotten first.
+        return restamp(operation, newest + 1) if is_ahead and not is_repeat else operation
