@@ -17,17 +17,20 @@ from a removed node, which the lookup does not read.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
-from dynamo.component import Component, Decision
+from dynamo.component import Decision
+from dynamo.config import TableConfig
 from dynamo.coordination.failures import RING_CHANGED
 from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import OUTCOMES, RequestIds
-from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
 from dynamo.coordination.writes.record_builder import check_operation_id
 from dynamo.errors import CorruptData
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Steps, Task
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import (
     OUTCOME_RESPONSE,
@@ -39,7 +42,8 @@ from dynamo.messages.kv import (
     ReplicaPut,
     failed,
 )
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
+from dynamo.model.keys import partition_of_key
+from dynamo.model.types import Instant, ItemKey, NodeId, OperationId
 from dynamo.ports import NO_HINT
 from dynamo.records.codec import decode_record, encode_record
 from dynamo.records.record import (
@@ -52,38 +56,19 @@ from dynamo.records.record import (
     resolve_operation,
 )
 from dynamo.ring.quorums import OwnerQuorum
-from dynamo.util.timers import TimerWheel
 
 APPLIED, NOT_APPLIED, UNKNOWN = "applied", "not applied", "unknown"
 
 
-class _PendingLookup:
-    """A lookup in flight: it reads first, then replicates the record that proves its verdict."""
-
-    def __init__(
-        self,
-        source: Source,
-        request: OutcomeRequest,
-        partition: PartitionId,
-        key: ItemKey,
-        owners: tuple[NodeId, ...],
-        others: tuple[NodeId, ...],
-    ) -> None:
-        self.source, self.request, self.key, self.owners = source, request, key, owners
-        self.partition, self.others = partition, others
-        self.read = QuorumRead(OwnerQuorum(len(owners) + len(others)))
-        self.started_ms = self.until_ms = 0.0
-        self.verdict = ""
-        self.record = b""
-        """The record that proves the verdict."""
-        self.quorum = OwnerQuorum(len(owners))
-        """The owners that must store that record: all of them, unless the write is applied."""
-        self.acknowledged: list[NodeId] = []
-        self.may_fence = False
-        self.pending: list[NodeId] = []
+class _Lookup(NamedTuple):
+    key: ItemKey
+    operation: OperationId
+    owners: tuple[NodeId, ...]
+    others: tuple[NodeId, ...]
+    until_ms: float
 
 
-class OutcomeCoordinator(Component):
+class OutcomeCoordinator(Exchanges):
     """Coordinates outcome lookups."""
 
     tag = OUTCOMES
@@ -96,15 +81,9 @@ class OutcomeCoordinator(Component):
     ) -> None:
         """`read_all_copies` merges an item's local record and hints, or returns an error text.
         `holds_epoch` tells whether a peer has confirmed the current epoch."""
+        super().__init__(state.alarm)
         self._state, self._read_all_copies, self._holds_epoch = state, read_all_copies, holds_epoch
         self._ids = RequestIds(OUTCOMES, state.identity.first_request())
-        self._open: dict[int, _PendingLookup] = {}
-        self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
-        self._late_timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
-        self._found: set[int] = set()
-        """The lookups that have found their write, and still await other members."""
-        self._now_ms = 0.0
-        """Time of the current call, for latency metrics."""
 
     def begin(
         self, source: Source, request: OutcomeRequest, now: Instant, ready: bool
@@ -113,242 +92,163 @@ class OutcomeCoordinator(Component):
         state = self._state
         failure = state.refusal(request.table, request.key, request.sort_key, 0)
         failure = failure or check_operation_id(state, request, now.wall_ms)
-        failure = failure or state.admission.enter(source)
-        self._now_ms = now.monotonic_ms
-        if failure is not None:
+        if (failure := failure or state.admission.enter(source)) is not None:
             state.metrics.outcome_failed.observe(0.0)
             state.count_refusal(failure)
             return [Send(source, failed(request.id, failure))]
-        partition, key = state.place(request.table, request.key, request.sort_key)
-        state.fenced.note(key, now.wall_ms)
-        table = state.tables[request.table]
-        owners = state.all_owners(partition, table)
-        others = state.rings.non_owners(partition, table.placement)
-        lookup = _PendingLookup(source, request, partition, key, owners, others)
-        lookup.started_ms = now.monotonic_ms
-        # Nodes without the fence recognize fenced ids by their age, which a future id lacks.
-        lookup.may_fence = is_old(request.operation, now.wall_ms + state.timing.skew_ms_max)
-        lookup.until_ms = now.monotonic_ms + state.timeout_ms(request.deadline_ms)
-        asked = self._send_reads(lookup, (*owners, *others))
-        if state.me in owners and ready:
-            lookup.read.ask(state.me)
-            self._note_if_found(self._ids.last, lookup, self._read_all_copies(key)[0])
-        return asked + self._decide(self._ids.last, lookup)
-
-    def answered(
-        self, node: NodeId, id: int, record: bytes | None, now_ms: float
-    ) -> list[Decision]:
-        self._now_ms = now_ms
-        lookup = self._open.get(id)
-        if lookup is None or lookup.pending:
-            return []
-        lookup.read.answer(node, record)
-        self._note_if_found(id, lookup, record)
-        return self._decide(id, lookup)
-
-    def acknowledged(
-        self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
-    ) -> list[Decision]:
-        self._now_ms = now_ms
-        lookup = self._open.get(id)
-        if lookup is None or node not in lookup.pending:
-            return []
-        lookup.pending.remove(node)
-        lookup.acknowledged.append(node)
-        if record is not None and self._was_applied(lookup, record):
-            return self._close(id, UNKNOWN)
-        is_stored = lookup.quorum.is_met(lookup.acknowledged)
-        return self._finish_replication(id, lookup) if is_stored else []
-
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        """Stop waiting for a member. NO_HINT from a non-owner counts as an empty response."""
-        self._now_ms = now_ms
-        lookup = self._open.get(id)
-        if lookup is None:
-            return []
-        if not lookup.pending:
-            if cause == NO_HINT and node in lookup.others:
-                lookup.read.answer(node, None)
-            else:
-                lookup.read.refuse(node, cause)
-            return self._decide(id, lookup)
-        if node in lookup.pending:
-            lookup.pending.remove(node)
-            if not lookup.quorum.is_met(lookup.acknowledged + lookup.pending):
-                return self._close(id, UNKNOWN)
-        return []
-
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        waiting = list(self._open)
-        return [each for id in waiting for each in self.refused(node, id, "link lost", now_ms)]
-
-    def fail_in_flight(self, now_ms: float) -> list[Decision]:
-        decisions: list[Decision] = []
-        for lookup in self._open.values():
-            self._state.admission.leave(lookup.source)
-            self._state.metrics.outcome_failed.observe(now_ms - lookup.started_ms)
-            decisions.append(Send(lookup.source, failed(lookup.request.id, RING_CHANGED)))
-        self._open.clear()
-        self._found.clear()
-        return decisions
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Respond `unknown` to lookups that timed out."""
-        self._now_ms = now_ms
-        due = [id for id in self._timers.due(now_ms) if id in self._open]
-        decisions = [each for id in due for each in self._close(id, UNKNOWN)]
-        for id in self._late_timers.due(now_ms):
-            if id in self._found:
-                decisions += self._stop_waiting(id, self._open[id])
-        return decisions
-
-    def deadline(self) -> float | None:
-        due_ms = self._timers.deadline()
-        if not self._found:
-            return due_ms
-        self._late_timers.skip_to(self._found)
-        deadlines = due_ms, self._late_timers.deadline()
-        return min([each for each in deadlines if each is not None], default=None)
+        return self.start(self._serve(source, request, now, ready), now.monotonic_ms)
 
     def admitted(self) -> int:
-        return len(self._open)
+        return len(self.tasks)
 
-    def _send_reads(self, lookup: _PendingLookup, members: tuple[NodeId, ...]) -> list[Decision]:
-        """Read from the live members that hold the current epoch, under a new request id."""
-        id, up = self._ids.next(), self._state.peers.up
-        self._open[id] = lookup
-        self._timers.add(lookup.until_ms, id)
-        peers = tuple(node for node in members if node in up and self._holds_epoch(node))
-        for node in peers:
-            lookup.read.ask(node)
-        return [Broadcast(peers, ReplicaGet(REPLICA_GET, id, lookup.key, None))]
-
-    def _note_if_found(self, id: int, lookup: _PendingLookup, record: bytes | None) -> None:
-        """Limit the wait for the other members, whose responses cannot undo an applied write."""
-        if record is None or lookup.verdict or id in self._found:
-            return
-        operation = lookup.request.operation
-        with suppress(CorruptData):
-            held = decode_record(record)
-            if operation_state(held, resolve_operation(held, operation)) not in (FENCED, None):
-                wait_ms = SUSPECT_AFTER_MS + self._state.peers.round_trips.longest_ms
-                self._late_timers.add(min(lookup.started_ms + wait_ms, lookup.until_ms), id)
-                self._found.add(id)
-
-    def _stop_waiting(self, id: int, lookup: _PendingLookup) -> list[Decision]:
-        for node in [node for node in lookup.read.pending if node != self._state.me]:
-            lookup.read.refuse(node, "no answer in time")
-        return self._decide(id, lookup)
-
-    def _read_local(self, lookup: _PendingLookup) -> None:
-        record, error = self._read_all_copies(lookup.key)
-        if error:
-            lookup.read.refuse(self._state.me, error)
+    def _serve(self, source: Source, request: OutcomeRequest, now: Instant, ready: bool) -> Task:
+        metrics = self._state.metrics
+        try:
+            status = yield from self._look_up(request, now, ready)
+        except Interrupted:
+            histogram = metrics.outcome_failed
+            yield Send(source, failed(request.id, RING_CHANGED))
         else:
-            lookup.read.answer(self._state.me, record)
+            histogram = metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok
+            yield Send(source, OutcomeResponse(OUTCOME_RESPONSE, request.id, status))
+        self._state.admission.leave(source)
+        histogram.observe(self.now_ms - now.monotonic_ms)
 
-    def _decide(self, id: int, lookup: _PendingLookup) -> list[Decision]:
-        """Choose the verdict once every member has responded or failed."""
-        if lookup.verdict:
-            return self._confirm_not_applied(id, lookup)
-        read = lookup.read
-        if read.pending == [self._state.me]:
-            # Read last, because the fence's dot claims to cover all dots this node has issued.
-            self._read_local(lookup)
-        if read.pending:
-            return []
-        self._found.discard(id)
-        if not read.answers:
-            return self._close(id, UNKNOWN)
-        state, operation = self._state, lookup.request.operation
-        table = state.tables[lookup.request.table]
+    def _look_up(self, request: OutcomeRequest, now: Instant, ready: bool) -> Steps[str]:
+        state, operation = self._state, request.operation
+        partition, key = state.place(request.table, request.key, request.sort_key)
+        state.fenced.note(key, now.wall_ms)
+        table, until_ms = (
+            state.tables[request.table],
+            self.now_ms + state.timeout_ms(request.deadline_ms),
+        )
+        owners = state.all_owners(partition, table)
+        others = state.rings.non_owners(partition, table.placement)
+        lookup = _Lookup(key, operation, owners, others, until_ms)
+        read = yield from self._read(lookup, (*owners, *others), state.me in owners and ready)
+        if read is None or not read.answers:
+            return UNKNOWN
         try:
             record, _ = read.merged(table.conflict_rule, state.window)
         except CorruptData:
-            return self._close(id, UNKNOWN)
-        status = operation_state(record, resolve_operation(record, operation))
-        if status == FENCED and read.reached and lookup.may_fence:
-            return self._replicate(id, lookup, record, NOT_APPLIED, lookup.quorum)
+            return UNKNOWN
+        status = _find_status(record, operation)
         if status not in (FENCED, None):
-            quorum = state.quorum(lookup.partition, table, table.w)
-            return self._replicate(id, lookup, record, APPLIED, quorum)
-        # While the owners change, one may not know the watermark of collected tombstones.
-        is_moving = table.sides[0] != table.sides[1]
-        removed = is_moving or may_be_forgotten(state.nothing(lookup.key), operation)
-        if (
-            removed
-            or not lookup.may_fence
-            or may_be_forgotten(record, operation)
-            or not read.reached
-            or state.store.refusal()
+            # Like a put: a quorum of this region, and shipped to the others.
+            local, quorum = state.owners(partition, table), state.quorum(partition, table, table.w)
+            if not (yield from self._replicate(lookup, record, APPLIED, local, quorum)):
+                return UNKNOWN
+            if state.outbox is not None:
+                state.outbox.add(key, encode_record(record), b"", self.now_ms)
+            return APPLIED
+        # Nodes without the fence recognize fenced ids by their age, which a future id lacks.
+        if not (read.reached and is_old(operation, now.wall_ms + state.timing.skew_ms_max)):
+            return UNKNOWN
+        fence = record if status == FENCED else self._add_fence(lookup, table, record)
+        quorum = OwnerQuorum(len(owners))
+        if fence is None or not (
+            yield from self._replicate(lookup, fence, NOT_APPLIED, owners, quorum)
         ):
-            return self._close(id, UNKNOWN)
-        above = record.history.vector.get(state.identity.actor, 0)
-        dot = state.identity.next_dot(lookup.partition, above)
-        forgotten_up_to = state.identity.forgotten_up_to(lookup.partition)
-        fence = add_fence(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
-        return self._replicate(id, lookup, fence, NOT_APPLIED, lookup.quorum)
+            return UNKNOWN
+        read = yield from self._read(lookup, others, False)
+        if read is None or not read.reached:
+            return UNKNOWN
+        kept = [record for _, record in read.answers if record is not None]
+        return UNKNOWN if any(_may_have(each, operation) for each in kept) else NOT_APPLIED
+
+    def _read(
+        self, lookup: _Lookup, members: tuple[NodeId, ...], is_local: bool
+    ) -> Steps[QuorumRead | None]:
+        """Read the live members that hold the current epoch. Return None at the deadline."""
+        state, has_write = self._state, partial(_has_write, lookup.operation)
+        peers = tuple(
+            node for node in members if node in state.peers.up and self._holds_epoch(node)
+        )
+        late_ms = self.now_ms + SUSPECT_AFTER_MS + state.peers.round_trips.longest_ms
+        get = Broadcast(peers, ReplicaGet(REPLICA_GET, self._ids.next(), lookup.key, None))
+        ask = Ask([get], lookup.until_ms - self.now_ms, lambda reply: has_write(reply.record))
+        if not (is_local and has_write(self._read_all_copies(lookup.key)[0])):
+            yield ask
+            if ask.pending and not any(has_write(reply.record) for reply in ask.replies):
+                return None
+        # The remaining responses cannot undo an applied write.
+        yield ask.extend(min(late_ms, lookup.until_ms) - self.now_ms)
+        read = QuorumRead(OwnerQuorum(len(members)))
+        for node, _, record, cause, *_ in ask.replies:
+            read.ask(node)
+            read.count(node, record, "" if cause == NO_HINT and node in lookup.others else cause)
+        if is_local:  # Read last: the fence's dot claims to cover all dots this node has issued.
+            read.ask(state.me)
+            read.count(state.me, *self._read_all_copies(lookup.key))
+        return read
+
+    def _add_fence(self, lookup: _Lookup, table: TableConfig, record: Record) -> Record | None:
+        """Return None if the write may have been forgotten, or the fence cannot be stored."""
+        state, identity, operation = self._state, self._state.identity, lookup.operation
+        # While the owners change, one may not know the watermark of collected tombstones.
+        if table.sides[0] != table.sides[1] or state.store.refusal():
+            return None
+        if any(may_be_forgotten(each, operation) for each in (state.nothing(lookup.key), record)):
+            return None
+        partition = partition_of_key(lookup.key)
+        dot = identity.next_dot(partition, record.history.vector.get(identity.actor, 0))
+        forgotten_up_to = identity.forgotten_up_to(partition)
+        return add_fence(record, operation, dot.actor, dot.counter, state.window, forgotten_up_to)
 
     def _replicate(
-        self, id: int, lookup: _PendingLookup, record: Record, verdict: str, quorum: OwnerQuorum
-    ) -> list[Decision]:
-        """Replicate the record that proves the verdict; `quorum` must acknowledge it."""
+        self,
+        lookup: _Lookup,
+        record: Record,
+        verdict: str,
+        owners: tuple[NodeId, ...],
+        quorum: OwnerQuorum,
+    ) -> Steps[bool]:
+        """Return whether a quorum has stored the record that proves the verdict."""
         state = self._state
-        lookup.verdict, lookup.quorum = verdict, quorum
-        owners = lookup.owners
-        if verdict == APPLIED:  # like a put: a quorum of this region, and shipped to the others
-            owners = state.owners(lookup.partition, state.tables[lookup.request.table])
-        lookup.pending = [n for n in owners if n in state.peers.up or n == state.me]
-        if not quorum.is_met(lookup.pending):
-            return self._close(id, UNKNOWN)
-        lookup.record = encode_record(record)
-        message = ReplicaPut(REPLICA_PUT, id, lookup.key, lookup.record, b"")
-        return [Broadcast(tuple(lookup.pending), message)]
+        nodes = tuple(node for node in owners if node in state.peers.up or node == state.me)
+        if not quorum.is_met(nodes):
+            return False
+        put = ReplicaPut(REPLICA_PUT, self._ids.next(), lookup.key, encode_record(record), b"")
+        stored: list[NodeId] = []
 
-    def _finish_replication(self, id: int, lookup: _PendingLookup) -> list[Decision]:
-        """Respond, or after a fence read the non-owners a second time."""
-        lookup.pending = []
-        if lookup.verdict == APPLIED and self._state.outbox is not None:
-            self._state.outbox.add(lookup.key, lookup.record, b"", self._now_ms)
-        if lookup.verdict == APPLIED or not lookup.others:
-            return self._close(id, lookup.verdict)
-        del self._open[id]
-        lookup.read = QuorumRead(OwnerQuorum(len(lookup.others)))
-        return self._send_reads(lookup, lookup.others) + self._decide(self._ids.last, lookup)
+        def is_decided(reply: Reply) -> bool:
+            if _contradicts(reply.record, lookup.operation, verdict):
+                return True
+            if not reply.cause:
+                stored.append(reply.node)
+            return quorum.is_met(stored) or not quorum.is_met(stored + ask.list_silent())
 
-    def _confirm_not_applied(self, id: int, lookup: _PendingLookup) -> list[Decision]:
-        """Respond once the second read shows whether the non-owners still lack the write."""
-        read = lookup.read
-        if read.pending:
-            return []
-        kept = [record for _, record in read.answers if record is not None]
-        absent = read.reached and not any(self._may_have(lookup, record) for record in kept)
-        return self._close(id, lookup.verdict if absent else UNKNOWN)
+        ask = Ask([Broadcast(nodes, put)], lookup.until_ms - self.now_ms, is_decided)
+        yield ask
+        return quorum.is_met(stored)
 
-    def _may_have(self, lookup: _PendingLookup, record: bytes) -> bool:
-        """Return whether a non-owner's record has the write or may have forgotten it."""
-        operation = lookup.request.operation
-        try:
-            kept = decode_record(record)
-        except CorruptData:
-            return True
-        status = operation_state(kept, resolve_operation(kept, operation))
-        return status not in (None, FENCED) or may_be_forgotten(kept, operation)
 
-    def _was_applied(self, lookup: _PendingLookup, record: bytes) -> bool:
-        """Return whether an owner's merged record contradicts a `not applied` verdict."""
-        try:
-            held = decode_record(record)
-        except CorruptData:
-            return True  # An unreadable record may contain the write.
-        known = operation_state(held, resolve_operation(held, lookup.request.operation))
-        return lookup.verdict == NOT_APPLIED and known in (0, OVERWRITTEN)
+def _has_write(operation: OperationId, data: bytes | None) -> bool:
+    try:
+        return data is not None and _find_status(decode_record(data), operation) not in (
+            FENCED,
+            None,
+        )
+    except CorruptData:
+        return False
 
-    def _close(self, id: int, status: str) -> list[Decision]:
-        lookup = self._open.pop(id)
-        self._found.discard(id)
-        self._state.admission.leave(lookup.source)
-        metrics, took_ms = self._state.metrics, self._now_ms - lookup.started_ms
-        (metrics.outcome_unknown if status == UNKNOWN else metrics.outcome_ok).observe(took_ms)
-        response = OutcomeResponse(OUTCOME_RESPONSE, lookup.request.id, status)
-        return [Send(lookup.source, response)]
+
+def _may_have(data: bytes, operation: OperationId) -> bool:
+    """Return whether a non-owner's record has the write or may have forgotten it."""
+    try:
+        return _has_write(operation, data) or may_be_forgotten(decode_record(data), operation)
+    except CorruptData:
+        return True
+
+
+def _contradicts(merged: bytes | None, operation: OperationId, verdict: str) -> bool:
+    """Return whether an owner's merged record rules the verdict out."""
+    try:
+        status = None if merged is None else _find_status(decode_record(merged), operation)
+    except CorruptData:
+        return True  # An unreadable record may contain the write.
+    return verdict == NOT_APPLIED and status in (0, OVERWRITTEN)
+
+
+def _find_status(record: Record, operation: OperationId) -> int | None:
+    return operation_state(record, resolve_operation(record, operation))

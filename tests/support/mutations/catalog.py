@@ -183,12 +183,8 @@ def _always_ready(self: Kernel, *arguments: Any) -> None:
 _ship = OutcomeCoordinator._replicate
 
 
-def _no_fence(
-    self: OutcomeCoordinator, id: int, inquiry: Any, record: Record, verdict: str, n: Any
-) -> Any:
-    if verdict == NOT_APPLIED:
-        return self._close(id, verdict)
-    return _ship(self, id, inquiry, record, verdict, n)
+def _no_fence(self: OutcomeCoordinator, lookup: Any, record: Record, verdict: str, *to: Any) -> Any:
+    return verdict == NOT_APPLIED or (yield from _ship(self, lookup, record, verdict, *to))
 
 
 # tombstone GC
