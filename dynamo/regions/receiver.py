@@ -6,14 +6,16 @@ with no fallbacks. An owner that misses it gets it from anti-entropy within the 
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
 from typing import Any
 
-from dynamo.component import Component, Decision, Handler, OnDurable
+from dynamo.component import Decision, Handler, OnDurable
 from dynamo.crdt.entries import COUNTER, decode_rows
 from dynamo.errors import CorruptData, InvalidRequest
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Task
 from dynamo.messages.batch import BYTES_AT_ONCE_TARGET
 from dynamo.messages.events import Broadcast, Disconnect, Send
 from dynamo.messages.shipping import (
@@ -48,37 +50,49 @@ BACKLOG_QUIET_MS = 500.0
 
 
 @dataclass(slots=True, eq=False)
-class _PendingShipment:
-    """A shipment from another region that awaits this region's owners."""
+class _Copies:
+    """What this region's owners have stored of a shipment from another region."""
 
-    source: NodeId
-    request: Shipment
-    due_ms: float
-    until_ms: float
-    quorums: list[tuple[OwnerQuorum, list[NodeId]]] = field(default_factory=list)
+    quorums: list[tuple[OwnerQuorum, list[NodeId]]]
     """By item: its write quorum, and the owners that have stored it."""
     pending: dict[NodeId, list[int]] = field(default_factory=dict)
     """By owner that has not responded: the indexes of its items."""
     incomplete: set[int] = field(default_factory=set)
     merged: set[ItemKey] = field(default_factory=set)
-    is_extended: bool = False
+
+    def add(self, reply: Reply) -> None:
+        indexes, response = self.pending.pop(reply.node), reply.message
+        if not isinstance(response, CopiesStored):
+            self.incomplete.update(indexes)
+            return
+        self.merged.update(key for key, _ in response.merged)
+        for at, index in enumerate(indexes):
+            if at not in response.failed:
+                self.quorums[index][1].append(reply.node)
+            if at in response.failed or at in response.incomplete:
+                self.incomplete.add(index)
+
+    def completes_quorums(self, reply: Reply) -> bool:
+        self.add(reply)
+        return not self.find_unstored()
 
     def find_unstored(self) -> set[int]:
         """Return the indexes of the items that no write quorum has stored."""
         return {at for at, (quorum, nodes) in enumerate(self.quorums) if not quorum.is_met(nodes)}
 
 
-class ShipmentReceiver(Component):
+class ShipmentReceiver(Exchanges):
     """The receiving side of shipments. The senders' windows bound what it holds."""
 
     def __init__(
         self, state: RegionState, replica: LocalReplica, tag: int, next_id: Callable[[], int]
     ) -> None:
         """`tag` is that of the ids from `next_id`."""
+        super().__init__()
         self.tag = tag
         self._state, self._replica, self._next_id = state, replica, next_id
         self._neighbours = frozenset(state.list_members(state.region.name))
-        self._open: dict[int, _PendingShipment] = {}
+        self._extended: set[NodeId] = set()
         self._backlog_ms = -inf
 
     def is_backlog_arriving(self, now_ms: float) -> bool:
@@ -87,44 +101,6 @@ class ShipmentReceiver(Component):
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {Shipment: self._on_shipment, CopiesStored: self._on_copies_stored}
-
-    def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Decision]:
-        shipment = self._open.get(id)
-        if shipment is None or node not in shipment.pending:
-            return []
-        shipment.incomplete.update(shipment.pending.pop(node))
-        return self._respond_if_ready(id, shipment, now_ms)
-
-    def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Decision]:
-        return [each for id in list(self._open) for each in self.refused(node, id, reason, now_ms)]
-
-    def fail_in_flight(self, now_ms: float) -> list[Decision]:
-        return [self._respond(id, shipment) for id, shipment in list(self._open.items())]
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        decisions: list[Decision] = []
-        for id, shipment in list(self._open.items()):
-            if shipment.due_ms > now_ms:
-                continue
-            if shipment.due_ms < shipment.until_ms and self._needs_extension(shipment):
-                shipment.due_ms, shipment.is_extended = shipment.due_ms + EXTENSION_MS, True
-            else:
-                shipment.due_ms = shipment.until_ms
-                decisions += self._respond_if_ready(id, shipment, now_ms)
-        return decisions
-
-    def deadline(self) -> float | None:
-        return min([shipment.due_ms for shipment in self._open.values()], default=None)
-
-    def _needs_extension(self, shipment: _PendingShipment) -> bool:
-        """At most one small shipment per link is extended, so the sender's window stays open."""
-        items, counters = shipment.request.items, set(shipment.request.counters)
-        awaited = (counters - shipment.incomplete).intersection(chain(*shipment.pending.values()))
-        if not awaited or sum(len(record) for _, record, _ in items) > WINDOW_BYTES_MAX // 2:
-            return False
-        if any(each.is_extended and each.source == shipment.source for each in self._open.values()):
-            return False
-        return any(_count_unfolded(items[index][1]) >= MANY_INCREMENTS for index in awaited)
 
     def _on_shipment(self, source: NodeId, request: Shipment, now: Instant) -> list[Decision]:
         if request.is_backlog:
@@ -141,37 +117,52 @@ class ShipmentReceiver(Component):
             if source in self._neighbours:
                 self._store(source, request.id, request, owned)
                 return []
-            due_ms, until_ms = now.monotonic_ms + GRACE_MS, now.monotonic_ms + TIMEOUT_MS
-            shipment = _PendingShipment(source, request, due_ms, until_ms)
-            return self._forward(shipment, quorums, owned)
+            return self.start(self._forward(source, request, quorums, owned), now.monotonic_ms)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
 
     def _forward(
         self,
-        shipment: _PendingShipment,
+        source: NodeId,
+        request: Shipment,
         quorums: list[tuple[tuple[NodeId, ...], OwnerQuorum]],
         owned: list[int],
-    ) -> list[Decision]:
+    ) -> Task:
         """Store the `owned` items and send them to their other owners. The rest fail."""
-        state, request, id = self._state, shipment.request, self._next_id()
+        state, id, until_ms = self._state, self._next_id(), self.now_ms + TIMEOUT_MS
         self._store(state.me, id, request, owned)
-        shipment.quorums = [(quorum, []) for _, quorum in quorums]
+        copies = _Copies([(quorum, []) for _, quorum in quorums])
         for index in owned:
             for node in quorums[index][0]:
                 if node in state.up:
-                    shipment.pending.setdefault(node, []).append(index)
+                    copies.pending.setdefault(node, []).append(index)
                 elif node != state.me:
-                    shipment.incomplete.add(index)
+                    copies.incomplete.add(index)
         receivers: dict[tuple[int, ...], list[NodeId]] = {}
-        for node, indexes in shipment.pending.items():
+        for node, indexes in copies.pending.items():
             receivers.setdefault(tuple(indexes), []).append(node)
-        shipment.pending[state.me] = list(range(len(request.items)))
-        self._open[id] = shipment
-        return [
-            Broadcast(tuple(nodes), _select_items(id, request, indexes))
-            for indexes, nodes in receivers.items()
-        ]
+        parts = [Broadcast((*to,), _select_items(id, request, at)) for at, to in receivers.items()]
+        ask = Ask(parts, GRACE_MS, copies.add)
+        ask.pending.append((state.me, id))
+        copies.pending[state.me] = list(range(len(request.items)))
+        with suppress(Interrupted):
+            yield ask
+            # At most one small shipment per link is extended, so the sender's window stays open.
+            if source not in self._extended and _needs_extension(request, copies):
+                self._extended.add(source)
+                yield ask.extend(EXTENSION_MS, copies.add)
+                self._extended.remove(source)
+            if copies.find_unstored():
+                yield ask.extend(until_ms - self.now_ms, copies.completes_quorums)
+        failed = copies.find_unstored()
+        differing = [at for at in request.counters if request.items[at][0] in copies.merged]
+        records = self._read_merged(request, differing, failed)
+        lacking = copies.incomplete.union(*copies.pending.values())
+        incomplete = tuple([index for index in request.counters if index in lacking])
+        stored = ShipmentStored(
+            SHIPMENT_STORED, request.id, (*sorted(failed),), incomplete, records
+        )
+        yield Send(source, stored)
 
     def _store(self, to: NodeId, id: int, request: Shipment, owned: list[int]) -> None:
         """Merge the `owned` items, and respond once they are durable. Raises CorruptData."""
@@ -203,45 +194,21 @@ class ShipmentReceiver(Component):
     def _on_copies_stored(
         self, node: NodeId, response: CopiesStored, now: Instant
     ) -> list[Decision]:
-        shipment = self._open.get(response.id)
-        if shipment is None or node not in shipment.pending:
-            return []
-        if response.merged and node != self._state.me:
+        if response.merged and node != self._state.me and (node, response.id) in self.requests:
             try:
                 refused = self._replica.store_many([(*each, b"") for each in response.merged])[2]
             except CorruptData as error:
                 return [Disconnect(node, str(error))]
             if refused:
                 return self.refused(node, response.id, "", now.monotonic_ms)
-        shipment.merged.update(key for key, _ in response.merged)
-        for at, index in enumerate(shipment.pending.pop(node)):
-            if at not in response.failed:
-                shipment.quorums[index][1].append(node)
-            if at in response.failed or at in response.incomplete:
-                shipment.incomplete.add(index)
-        return self._respond_if_ready(response.id, shipment, now.monotonic_ms)
+        return self.on_response(node, response, now)
 
-    def _respond_if_ready(
-        self, id: int, shipment: _PendingShipment, now_ms: float
-    ) -> list[Decision]:
-        is_grace_over = shipment.due_ms == shipment.until_ms
-        has_quorums = is_grace_over and not shipment.find_unstored()
-        if shipment.pending and not has_quorums and now_ms < shipment.until_ms:
-            return []
-        return [self._respond(id, shipment)]
 
-    def _respond(self, id: int, shipment: _PendingShipment) -> Send:
-        del self._open[id]
-        request = shipment.request
-        failed = shipment.find_unstored()
-        differing = [at for at in request.counters if request.items[at][0] in shipment.merged]
-        records = self._read_merged(request, differing, failed)
-        lacking = shipment.incomplete.union(*shipment.pending.values())
-        incomplete = tuple([index for index in request.counters if index in lacking])
-        response = ShipmentStored(
-            SHIPMENT_STORED, request.id, tuple(sorted(failed)), incomplete, records
-        )
-        return Send(shipment.source, response)
+def _needs_extension(request: Shipment, copies: _Copies) -> bool:
+    awaited = ({*request.counters} - copies.incomplete) & {*chain(*copies.pending.values())}
+    if not awaited or sum(len(record) for _, record, _ in request.items) > WINDOW_BYTES_MAX // 2:
+        return False
+    return any(_count_unfolded(request.items[index][1]) >= MANY_INCREMENTS for index in awaited)
 
 
 def _count_unfolded(record: bytes) -> int:
