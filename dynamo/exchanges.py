@@ -116,8 +116,8 @@ class Exchanges(Component):
         self.tasks: dict[Task, _Wait] = {}
         """The waiting tasks, by the start of their waits."""
         self.requests: dict[tuple[NodeId, int], _Wait] = {}
-        self._timeouts: list[_Wait] = []
-        """A heap, which includes waits that have ended."""
+        self._timeouts: list[tuple[float, int, Task]] = []
+        """A heap. It includes waits that have ended, so it must not refer to their replies."""
         self._alarm, self._waits = alarm, 0
 
     def start(self, task: Task, now_ms: float) -> list[Decision]:
@@ -172,7 +172,8 @@ class Exchanges(Component):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         due: list[_Wait] = []
         while (wait := self._find_earliest()) is not None and wait.until_ms <= now_ms:
-            due.append(heappop(self._timeouts))
+            heappop(self._timeouts)
+            due.append(wait)
         return [each for wait in due for each in self.start(self._end_wait(wait), now_ms)]
 
     def deadline(self) -> float | None:
@@ -180,10 +181,12 @@ class Exchanges(Component):
         return None if wait is None else wait.until_ms
 
     def _find_earliest(self) -> _Wait | None:
-        timeouts = self._timeouts
-        while timeouts and self.tasks.get(timeouts[0].task) is not timeouts[0]:
-            heappop(timeouts)
-        return timeouts[0] if timeouts else None
+        while self._timeouts:
+            _, number, task = self._timeouts[0]
+            if (wait := self.tasks.get(task)) is not None and wait.number == number:
+                return wait
+            heappop(self._timeouts)
+        return None
 
     def _take(self, reply: Reply, now_ms: float) -> list[Decision]:
         request = reply[:2]
@@ -215,7 +218,7 @@ class Exchanges(Component):
                     self.now_ms + step.timeout_ms, self._waits, task, step
                 )
                 self.requests |= dict.fromkeys(step.pending, wait)
-                heappush(self._timeouts, wait)
+                heappush(self._timeouts, wait[:3])
                 if self._alarm is not None:
                     self._alarm.note_timer(wait.until_ms)
                 break

@@ -1,5 +1,6 @@
 """A task is resumed exactly once for each wait."""
 
+import weakref
 from contextlib import suppress
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, is_refusal
 from dynamo.messages.events import Broadcast, Send
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet
+from dynamo.model.types import Instant
 from dynamo.util.timers import Alarm
 
 GET = Broadcast(("a", "b"), ReplicaGet(REPLICA_GET, 7, b"key", None))
@@ -73,3 +75,18 @@ def test_a_wait_outdates_a_later_alarm():
     alarm.set(111)
     start(alarm=alarm)
     assert alarm.is_outdated
+
+
+def test_an_earlier_timeout_keeps_no_finished_task_s_replies_in_memory():
+    class Response:
+        def __getitem__(self, _):
+            return 8
+
+    def task():
+        yield Ask([Send("a", GET.message._replace(id=8))], 100)
+
+    (runner, _), response = start(), Response()
+    runner.start(task(), 20)
+    runner.on_response("a", response, Instant(30, 0))
+    response = weakref.ref(response)
+    assert (runner.deadline(), response()) == (110, None)
