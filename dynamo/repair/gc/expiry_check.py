@@ -63,7 +63,7 @@ class ExpiryCheck(Exchanges):
     ) -> Steps[dict[ItemKey, Copies]]:
         """Read items whose expiry has passed on every clock: as many as fit in one response."""
         keys = tuple([key for key, _ in rows])
-        if not nodes:
+        if not (nodes and keys):
             return {key: {} for key in keys}
         items: dict[ItemKey, Copies] = {}
         for local in [data for _, data in rows], []:

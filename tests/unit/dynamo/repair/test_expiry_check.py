@@ -51,6 +51,11 @@ def test_items_that_a_response_has_no_room_for_are_read_next():
     assert ([*reaped], check.items_in_flight) == ([*KEYS], 0)
 
 
+def test_no_peer_is_asked_about_no_items():
+    check, _ = begin()
+    assert not [*check.read([], PEERS)]
+
+
 @pytest.mark.parametrize(
     "abandon",
     [
