@@ -870,7 +870,7 @@ class Table(Memoizing, Generic[V, Current]):
             await asyncio.sleep(PAUSE_MS_MIN / 1000)
             return
         with suppress(TooManySiblings):  # other clients have merged and filled it again
-            await self._update_once(key, sort_key, keep, None, w, time_limit, None)
+            await self._update_once(key, sort_key, keep, None, w, time_limit, KEEP)
 
     def _find_written_expiry_ms(self, ttl: object) -> int:
         """Infer an expiry that was not reported; 0, for unknown, if the write starts a TTL."""

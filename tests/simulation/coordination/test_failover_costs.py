@@ -352,6 +352,20 @@ def test_a_put_is_refused_if_merging_makes_no_room() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
+def test_making_room_keeps_the_expiry_of_the_siblings() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await db.create_table("brief", conflict_rule="siblings", siblings_max=2, ttl="1h")
+        carts = db.table("brief", merge=unite)
+        for product in 1, 2:
+            await carts.put("k", [product], ttl="5m")
+        expiry = await carts.expires_at("k")
+        await carts.put("k", [3], ttl="1m")
+        assert (await carts.get("k")).value == [1, 2, 3]
+        assert abs((await carts.expires_at("k") - expiry).total_seconds()) < 1
+
+    Simulation(0, CONFIG).run(scenario)
+
+
 def test_concurrent_updates_of_a_cart_may_outnumber_its_siblings() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         carts, products = db.table("siblings", merge=unite), range(CONFIG.limits.siblings_max + 20)
