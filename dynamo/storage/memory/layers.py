@@ -1,7 +1,7 @@
 """Merged scans over the memtables and the table, and point-in-time views of them.
 
-A view is free just after a freeze: the active memtable is empty and the frozen one is immutable.
-Once that is flushed, the view reads only the table, which preserves the rows that change later.
+A view has a copy of the active memtable, and shares the frozen one until that is flushed. The table
+preserves the other rows when they change.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

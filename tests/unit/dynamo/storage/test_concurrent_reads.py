@@ -39,7 +39,7 @@ def test_a_read_never_goes_back_or_calls_an_unsynced_write_durable() -> None:
             world.put(KEY, b"%d" % (written + 1))
             written += 1
             if random.random() < 0.3:
-                world.engine.pinned().close()  # freezes the memtable
+                assert world.engine.begin_checkpoint() is None  # freezes an unsynced write
             while (group := world.engine.take_group()) is not None:
                 group.run()
                 synced = written

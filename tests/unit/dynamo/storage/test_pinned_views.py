@@ -84,6 +84,21 @@ def test_scans_keep_their_instant_while_another_thread_writes(store: RealStore) 
     assert views
 
 
+def test_a_view_keeps_the_memtable_s_rows_without_a_checkpoint(store: RealStore) -> None:
+    flush(store, {b"aa flushed": b"0", b"aa deleted": b"0"})
+    store.write({b"aa indexed": bytes(OPTIONS.memory_bytes_max // 16), b"aa deleted": None})
+    store.engine.scan(*ALL)
+    store.write({b"aa another": b"1"})
+    view, expected = store.engine.pinned(), sorted(store.model.items())
+    assert not store.engine.checkpoint_due()
+    store.write(dict.fromkeys([*store.model, b"aa deleted", b"aa new", b"bb new"], b"2"))
+    store.engine.scan(*ALL)
+    assert view.scan(*ALL) == expected
+    flush(store, {b"aa indexed": None})
+    assert view.scan(*ALL) == expected
+    view.close()
+
+
 def test_a_scan_finds_more_than_a_page_of_adjacent_deleted_rows(store: RealStore) -> None:
     rows = {b"key %04d" % number: b"old" for number in range(ROWS_PER_STATEMENT + 5)}
     flush(store, {**rows})
@@ -154,8 +169,7 @@ def test_old_values_are_stored_like_the_table_and_gone_after_a_crash(
     key_file.chmod(0o600)
     keyring = load_keyring(str(key_file)) if is_encrypted else None
     store = RealStore(tmp_path / "store", OPTIONS, PACKED, keyring)
-    old = b"old secret" + bytes(OPTIONS.memory_bytes_max // 32)  # A smaller memtable is copied.
-    store.write({b"key": old})
+    flush(store, {b"key": (old := b"old secret")})
     view = store.engine.pinned()
     flush(store, {b"key": b"new"})
     assert view.scan(*ALL) == [(b"key", old)]
