@@ -6,13 +6,23 @@ import os
 import pytest
 import structlog
 import typer.testing
-from example_counts import scale_examples
 from hypothesis import HealthCheck, settings
+from plugins.example_counts import scale_examples
 
-pytest_plugins = ["forbidden_skips", "rotation", "stage_report", "stages", "stolen_tests"]
+pytest_plugins = [
+    "plugins.forbidden_skips",
+    "plugins.rotation",
+    "plugins.stage_report",
+    "plugins.stages",
+    "plugins.stolen_tests",
+]
 
 pytest.register_assert_rewrite(
-    "engine_history", "gc_cluster", "ledger_cluster", "recording_cluster", "strong_registers"
+    "engine_history",
+    "clusters.gc_cluster",
+    "clusters.ledger_cluster",
+    "clusters.recording_cluster",
+    "clusters.strong_registers",
 )
 
 # Hypothesis's time limits would measure the machine's load rather than the code.

@@ -17,7 +17,7 @@ def generate() -> dict[Path, str]:
     """Return the content of each generated file."""
     if (support := str(ROOT / "tests/support")) not in sys.path:
         sys.path.append(support)
-    source = import_module("table_operations")
+    source = import_module("drivers.table_operations")
     rows = [["Call", *source.COLUMNS]]
     for call, _, cells in source.OPERATIONS:
         rows.append([f"`{call}`", *(_format_cell(source, cell) for cell in cells)])

@@ -35,7 +35,8 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> subprocess.Complet
 def test_a_skip_fails_only_if_it_is_forbidden(tmp_path: Path, setting: str, summary: str) -> None:
     (tmp_path / "test_skipping.py").write_text(SKIPPING_TESTS)
     done = run(
-        *(sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "forbidden_skips"),
+        *(sys.executable, "-m", "pytest", "--disable-plugin-autoload"),
+        *("-p", "plugins.forbidden_skips"),
         cwd=tmp_path,
         PYTHONPATH=str(ROOT / "tests/support"),
         FAIL_ON_SKIP=setting,

@@ -14,7 +14,7 @@ def test_every_check_has_a_test_that_breaks_the_real_thing() -> None:
     broken = {
         ast.literal_eval(node.args[0])
         for source in sources
-        if "from doctor_checks import" in source
+        if "from drivers.doctor_checks import" in source
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "turns_red"
     }

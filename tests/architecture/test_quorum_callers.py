@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from read_paths import READ_PATHS
+from drivers.read_paths import READ_PATHS
 from rules import SourceFile, read_sources
 
 pytestmark = pytest.mark.slow
@@ -78,7 +78,9 @@ def test_requests_take_their_quorums_from_the_rings(sources: list[SourceFile]) -
 def test_every_reader_of_replicas_is_in_the_table(sources: list[SourceFile]) -> None:
     listed = {kind.__module__ for it in READ_PATHS.values() for kind, _ in (it.plain, it.strong)}
     found = {source.module for source in sources if reads_replicas(source)}
-    assert found - listed == NOT_READ_PATHS.keys(), "add the path to tests/support/read_paths.py"
+    assert found - listed == NOT_READ_PATHS.keys(), (
+        "add the path to tests/support/drivers/read_paths.py"
+    )
 
 
 def test_violations_are_found() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-import stages
+from plugins import stages
 
 MARKS = ("slow", "integration", "long", "exclusive", "external")
 SAMPLE = """
@@ -60,7 +60,7 @@ SETTINGS = """
 [pytest]
 testpaths = tests
 pythonpath = tests/support
-addopts = -p rotation -p stages -p subjects
+addopts = -p plugins.rotation -p plugins.stages -p plugins.subjects
 markers = long
 """
 
@@ -69,7 +69,8 @@ markers = long
 def project(tmp_path):
     """A tree with this project's plugins, a module for each short stage, and one for neither."""
     modules = "guarantees/test_virtual.py", "unit/dynamo/test_real.py", "unit/test_shop.py"
-    plugins = [f"tests/support/{name}.py" for name in ("rotation", "stages", "subjects")]
+    names = "__init__", "rotation", "stages", "subjects"
+    plugins = [f"tests/support/plugins/{name}.py" for name in names]
     files = {
         "pytest.ini": SETTINGS,
         **dict.fromkeys([*stages.SAMPLES, *stages.OPERATIONS], ""),
@@ -84,11 +85,11 @@ def project(tmp_path):
 
 def run_sample(folder, *options):
     (folder / "test_sample.py").write_text(SAMPLE)
-    plugins = "--disable-plugin-autoload", "-p", "rotation", "-p", "stage_report"
+    plugins = "--disable-plugin-autoload", "-p", "plugins.rotation", "-p", "plugins.stage_report"
     return subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-o", "markers=long", *plugins, *options],
         cwd=folder,
-        env=os.environ | {"PYTHONPATH": str(Path(stages.__file__).parent)},
+        env=os.environ | {"PYTHONPATH": str(Path(stages.__file__).parents[1])},
         capture_output=True,
         text=True,
         timeout=120,

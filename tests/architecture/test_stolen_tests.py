@@ -31,7 +31,8 @@ def test_shared(users, expected):
 
 
 @pytest.mark.parametrize(
-    ("options", "summary"), [(["-p", "stolen_tests"], "4 passed"), ([], "2 failed, 2 passed")]
+    ("options", "summary"),
+    [(["-p", "plugins.stolen_tests"], "4 passed"), ([], "2 failed, 2 passed")],
 )
 def test_fixtures_are_shared_only_forwards(
     tmp_path: Path, options: list[str], summary: str

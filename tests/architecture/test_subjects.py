@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from subjects import SUBJECTS, TESTS, has_subject
+from plugins.subjects import SUBJECTS, TESTS, has_subject
 
 LEVELS = ("integration", "simulation")
 
@@ -27,7 +27,9 @@ def list_collected(*arguments):
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_every_file_is_in_a_subject_folder(level):
-    assert not list_entries(TESTS / level) - SUBJECTS.keys(), "see tests/support/subjects.py"
+    assert not list_entries(TESTS / level) - SUBJECTS.keys(), (
+        "see tests/support/plugins/subjects.py"
+    )
 
 
 def test_every_subject_has_a_folder():

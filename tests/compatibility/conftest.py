@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from generous_timeouts import raise_default_timeouts
+from timing.generous_timeouts import raise_default_timeouts
 
 pytest.register_assert_rewrite(
     "application_sample",

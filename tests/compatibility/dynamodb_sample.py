@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 from botocore.auth import SIGV4_TIMESTAMP, SigV4Auth
-from ddb_clients import (
+from deployment import Deployment, wait_until
+from drivers.ddb_clients import (
     Client,
     build_index,
     build_key_schema,
@@ -16,7 +17,6 @@ from ddb_clients import (
     placeholders,
     wire,
 )
-from deployment import Deployment, wait_until
 
 TABLE = "invoices"
 EVERY_TYPE = {

@@ -9,11 +9,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from shop_bank import Bank
-from shop_journeys import ADDRESS
-from shop_scenario import ShopScenario, purchase
-from shop_store import DOCUMENTS
-from virtual_loop import passing, run_virtually
+from shop.bank import Bank
+from shop.journeys import ADDRESS
+from shop.scenario import ShopScenario, purchase
+from shop.store import DOCUMENTS
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import cart_pb2, order_pb2

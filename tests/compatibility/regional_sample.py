@@ -3,8 +3,8 @@
 from datetime import datetime
 from typing import Any
 
-from ddb_clients import Client, build_key_schema, build_types, placeholders, wire
 from deployment import EVERY_REGION, Deployment, wait_until
+from drivers.ddb_clients import Client, build_key_schema, build_types, placeholders, wire
 from dynamodb_sample import TABLE, open_clients, write_dynamodb
 from store_sample import CHECKPOINTED, LOGGED, write_sample
 from transaction_sample import interrupt_clients, write_transactions

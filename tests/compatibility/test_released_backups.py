@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from backup_checks import dynamo, one_node
 from deployment import extract
+from drivers.backup_checks import dynamo, one_node
 from regional_sample import DELETED, GATEWAY_BACKUPS, PARCELS, STAGES, build_parcel
 from transaction_sample import ACCOUNTS, INTENTS, TRANSFERS, count_intents
 

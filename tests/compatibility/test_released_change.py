@@ -16,10 +16,10 @@ from changing_sample import (
     list_keys,
     read_states,
 )
-from cluster_process import free_port
 from deployment import PORTS, Deployment, extract, wait_until
 from describe_output import run_dynamo
 from outage_sample import PLAIN_TABLES, TABLE_IDS
+from processes.cluster_process import free_port
 from transaction_sample import read_balance_changes
 
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState

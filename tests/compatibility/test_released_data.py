@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from application_sample import check_application
 from catalog_sample import read_catalog
-from cluster_process import free_port
 from deployment import PORTS, TABLES, TIMEOUT_S, Deployment, extract, wait_for_exit, wait_until
 from describe_output import (
     describe_dynamodb_metrics,
@@ -28,6 +27,7 @@ from dynamodb_sample import (
     read_stream,
 )
 from interface_facts import assert_compatible
+from processes.cluster_process import free_port
 from rest_sample import (
     ADDRESS,
     CANCEL_WINDOW,

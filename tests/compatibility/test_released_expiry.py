@@ -10,10 +10,10 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from cluster_process import free_port
 from deployment import PORTS, TIMEOUT_S, Deployment, extract
 from embedded_sample import DIRECTORY
 from expiry_sample import DYNAMODB, HOUR_S, RULES, SURVIVORS, TRANSACTIONAL, list_keys
+from processes.cluster_process import free_port
 from sample_edits import shorten_gc
 
 from dynamo.due.index import EXPIRING_RECORD, EXPIRING_REGISTER

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from changing_sample import read_states
-from cluster_process import free_port
 from deployment import PORTS, TIMEOUT_S, Deployment, extract, wait_until
 from describe_output import run_dynamo
 from forced_sample import KEYS, REWOUND, SPARED, read_tables
+from processes.cluster_process import free_port
 from transaction_sample import read_balance_changes
 
 from dynamo.encryption.key_file import load_keyring

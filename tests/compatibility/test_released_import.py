@@ -4,7 +4,6 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster_process import free_port
 from deployment import PORTS, Deployment, extract, wait_until
 from imported_sample import (
     CATALOG,
@@ -14,6 +13,7 @@ from imported_sample import (
     read_imported,
     read_products,
 )
+from processes.cluster_process import free_port
 from rest_sample import RestClient, find_changes
 
 pytestmark = [

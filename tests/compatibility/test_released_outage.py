@@ -7,9 +7,8 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from backup_checks import dynamo, one_node
-from cluster_process import free_port
 from deployment import PORTS, Deployment, extract
+from drivers.backup_checks import dynamo, one_node
 from expiry_sample import HOUR_S, YEAR_S
 from outage_sample import (
     BACKUPS,
@@ -27,6 +26,7 @@ from outage_sample import (
     send_increments,
     wait_for_records,
 )
+from processes.cluster_process import free_port
 from sample_edits import relocate_claims, shorten_gc
 
 from dynamo.records.markers import is_marker

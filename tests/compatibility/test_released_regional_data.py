@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import free_port
-from ddb_clients import Client
 from deployment import PORTS, Deployment, extract, wait_until
 from describe_output import describe_regional_output, run_dynamo
+from drivers.ddb_clients import Client
 from dynamodb_sample import EVENTS, TABLE, check_dynamodb, open_clients, read_stream
 from interface_facts import assert_compatible
+from processes.cluster_process import free_port
 from regional_sample import (
     ARCHIVE,
     DELETED,

@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import free_port
-from ddb_clients import wire
 from deployment import PORTS, Deployment, extract, wait_until
 from describe_output import run_dynamo
+from drivers.ddb_clients import wire
 from dynamodb_sample import EVENTS, TABLE, check_dynamodb, open_clients, read_stream
+from processes.cluster_process import free_port
 from store_sample import CHECKPOINTED, LOGGED, check_sample
 from transaction_sample import ACCOUNTS, BALANCE_CHANGES, check_transactions, read_balance_changes
 

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import free_port
 from deployment import PORTS, TIMEOUT_S, Deployment, extract
 from outage_sample import PLAIN_TABLES, read_records
+from processes.cluster_process import free_port
 from rewound_sample import HEDGED, KEPT, LOST, NEW, read_versions, write_stage
 from transaction_sample import read_balance_changes
 

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_bank import Bank
-from shop_journeys import ADDRESS
-from shop_scenario import STOCK, ShopScenario, purchase
-from shop_simulation import EPOCH_MS
-from virtual_loop import passing, run_virtually
+from shop.bank import Bank
+from shop.journeys import ADDRESS
+from shop.scenario import STOCK, ShopScenario, purchase
+from shop.simulation import EPOCH_MS
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import cart_pb2, checkout_pb2, order_pb2

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import free_port
-from ddb_clients import refused
 from deployment import PORTS, Deployment, extract
 from describe_output import describe_secured_output, run_dynamo
+from drivers.ddb_clients import refused
 from dynamodb_sample import EVENTS, check_dynamodb, open_clients, read_stream
 from interface_facts import assert_compatible
+from processes.cluster_process import free_port
 from sample_edits import relocate_claims
 from secured_sample import CHAINS, GENERATIONS, NOTE, USERS, read_items
 from store_sample import CHECKPOINTED, LOGGED

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
-from cluster_process import ENVIRONMENT
 from deploy_files import run_tool
+from processes.cluster_process import ENVIRONMENT
 
 from dynamo.toolkit.process.child import ChildProcess, tie_to_parent
 

@@ -9,7 +9,6 @@ import signal
 from pathlib import Path
 
 import pytest
-from cluster_process import until
 from containers import UID, Container, Engine, eventually
 from deploy_files import ROOT, needs, render_chart
 from orchestrators import (
@@ -21,6 +20,7 @@ from orchestrators import (
     until_members,
     use_items,
 )
+from processes.cluster_process import until
 
 pytestmark = needs("helm", "docker-compose", "curl", "ip", "setpriv", "unshare")
 
@@ -39,7 +39,7 @@ http.server.HTTPServer(("", 4318), Handler).serve_forever()
 BUCKET = """
 import http.server, sys
 sys.path.insert(0, sys.argv[1])
-from fake_s3 import FakeS3
+from fakes.s3 import FakeS3
 
 bucket = FakeS3()
 

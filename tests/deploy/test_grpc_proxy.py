@@ -9,8 +9,8 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from cluster_process import until
 from google.protobuf.empty_pb2 import Empty
+from processes.cluster_process import until
 
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo.wire.rpc.listener import Listener

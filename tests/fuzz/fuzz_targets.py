@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from memory_transport import MemoryTransport
+from fakes.memory_transport import MemoryTransport
 
 from dynamo.config import SecurityConfig, TlsConfig, builtin
 from dynamo.errors import ProtocolViolation

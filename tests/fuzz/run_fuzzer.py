@@ -24,7 +24,7 @@ UNGUIDED = ["dynamo.config", "dynamo.limits", "dynamo.merkle", "dynamo.ring", "d
 
 with atheris.instrument_imports(["dynamo", "dynamo_node"], UNGUIDED, enable_loader_override=False):
     from fuzz_targets import CLIENT_HELLO, NODE_HELLO, TARGETS
-    from message_samples import SAMPLES
+    from samples.message_samples import SAMPLES
 
     from dynamo.messages.registry import SPECS
     from dynamo.wire.frames import FRAME_FORMAT, HEADER_BYTES

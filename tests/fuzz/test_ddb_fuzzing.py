@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 from ddb_fuzz_targets import SEEDS, TARGETS, decode_input
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 FINDINGS = Path(__file__).with_name("findings")
 

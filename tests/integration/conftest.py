@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from generous_timeouts import TIMEOUT_MS, raise_default_timeouts
+from timing.generous_timeouts import TIMEOUT_MS, raise_default_timeouts
 
 from dynamo_client._cluster import router, table_lookup
 from dynamo_node.api import streams

@@ -16,10 +16,10 @@ from urllib.request import urlopen
 
 import openpyxl
 import pytest
-from cluster_process import free_port
-from ddb_clients import create_client, create_table, poll, wire
+from drivers.ddb_clients import create_client, create_table, poll, wire
 from installation import ROOT, SOURCES, TIMEOUT_S, Installation, build_and_unpack
-from web_server import fetch, fetch_many, kill_holder, process_group, read_log, wait_for
+from processes.cluster_process import free_port
+from processes.web_server import fetch, fetch_many, kill_holder, process_group, read_log, wait_for
 
 from dynamo_bench.shop.process import FIRST_NODE, PORT_GROUPS, PORTS_EACH, free_base_port
 

@@ -5,7 +5,7 @@ The oracle is a second cluster that is asked for each item alone, in the same or
 
 from typing import Any
 
-from disk_cluster import CART, SESSION, DiskCluster
+from clusters.disk_cluster import CART, SESSION, DiskCluster
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 import pytest
-from example_counts import scale_examples
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.cursors import (

@@ -6,9 +6,9 @@ Each change adds a unique element, so a read shows which changes are live.
 from functools import partial
 from typing import Any
 
-from example_counts import scale_examples
 from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.coordination.writes.documents import AboutToExpire, apply_changes, compute_expiry
 from dynamo.crdt.documents import read

@@ -8,10 +8,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from disk_cluster import DiskCluster, small
-from example_counts import scale_examples
+from clusters.disk_cluster import DiskCluster, small
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.coordination.writes import put, record_builder
 from dynamo.coordination.writes.excerpts import take_excerpt

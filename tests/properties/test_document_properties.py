@@ -7,9 +7,9 @@ maximum.
 from functools import partial
 from typing import Any, NamedTuple
 
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.coordination.writes.documents import apply_changes, compute_expiry
 from dynamo.crdt.documents import read, read_as_python

@@ -3,9 +3,9 @@
 The oracle keeps every expiry that each replica has seen for each operation.
 """
 
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.messages.archive import LOG_PAGE
 from dynamo.messages.downgrade import downgrade_for_client

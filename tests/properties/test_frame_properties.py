@@ -1,7 +1,7 @@
 """Frames decode however the stream is split, and bad input raises only ProtocolViolation."""
 
 import pytest
-from frames_client import framed
+from drivers.frames_client import framed
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,9 +1,9 @@
 """Hints lose no write, in any order of stores, sends and acknowledgements."""
 
-from example_counts import scale_examples
-from hint_holder import N1, N2, HintHolder, key_of, record_of
+from clusters.hint_holder import N1, N2, HintHolder, key_of, record_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record

@@ -1,8 +1,8 @@
 """Space-Saving against a plain count of everything."""
 
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.coordination.hot_keys import HeavyHitters
 from dynamo.model.types import ItemKey

@@ -10,10 +10,10 @@ from typing import Any
 import mmh3
 import msgpack
 import pytest
-from example_counts import scale_examples
+from clusters.single_node import CART, SESSION, WALL_MS, SingleNode, sent
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from single_node import CART, SESSION, WALL_MS, SingleNode, sent
+from plugins.example_counts import scale_examples
 
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.events import Send

@@ -2,7 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from records import record
+from samples.records import record
 
 from dynamo.coordination.reads.pages import RangeResponse, merged_page, select_visible
 from dynamo.model.keys import item_key

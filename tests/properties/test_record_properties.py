@@ -3,9 +3,9 @@
 The naive oracle keeps every write ever made with the set of writes its author had seen.
 """
 
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.model.types import Actor, ItemKey, Stamp
 from dynamo.records.codec import (

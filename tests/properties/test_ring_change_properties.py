@@ -2,9 +2,9 @@
 
 from itertools import combinations
 
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.membership.reconfiguration.change import ProgressReport, Quorum, RingChange
 from dynamo.membership.topology import Topology, begin_change, initial_topology

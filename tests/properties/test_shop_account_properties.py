@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from example_counts import scale_examples
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from shop_bank import Bank
-from shop_journeys import JourneyScenario
-from virtual_loop import passing, run_virtually
+from plugins.example_counts import scale_examples
+from shop.bank import Bank
+from shop.journeys import JourneyScenario
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import checkout_pb2, order_pb2, payment_pb2, vault_pb2, warehouse_pb2
 from dynamo_protos.shop.common_pb2 import Line

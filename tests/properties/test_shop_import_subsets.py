@@ -11,8 +11,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from example_counts import scale_examples
-from shop_imports import running_merchant
+from plugins.example_counts import scale_examples
+from shop.imports import running_merchant
 
 from dynamo_shop.domain.errors import InvalidArgument
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 
 from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import CartTable, build_draft

@@ -11,12 +11,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
-from shop_store import Fault, MemoryStore
-from virtual_loop import VirtualLoop, passing
+from plugins.example_counts import scale_examples
+from shop.store import Fault, MemoryStore
+from timing.virtual_loop import VirtualLoop, passing
 
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed, ShopError

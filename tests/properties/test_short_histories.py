@@ -1,9 +1,9 @@
 """Every short history of one item meets the specification. Run with `-s` for the state counts."""
 
 import pytest
-from short_histories import registers
-from short_histories.records import Bounds, RecordHistories
-from short_histories.search import search
+from scenarios.short_histories import registers
+from scenarios.short_histories.records import Bounds, RecordHistories
+from scenarios.short_histories.search import search
 
 from dynamo.coordination.writes import record_builder, touch
 from dynamo.records import expiry, reaping, record, touch_scope

@@ -9,9 +9,9 @@ when crashes leave gaps in them.
 """
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.model.causal_history import EMPTY, Dot, History
 from dynamo.model.types import Actor

@@ -6,8 +6,8 @@ from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from simulated_regions import ALARM
-from virtual_loop import passing, run_virtually
+from simulator.simulated_regions import ALARM
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure, Unavailable
 from dynamo.messages.query import QUERY_RESPONSE, QueryResponse

@@ -4,8 +4,8 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from generous_timeouts import TIMEOUT_MS, raise_default_timeouts
-from steady_loop import SteadyLoop
+from timing.generous_timeouts import TIMEOUT_MS, raise_default_timeouts
+from timing.steady_loop import SteadyLoop
 
 from dynamo.membership.reconfiguration import manager
 from dynamo.security import replication

@@ -10,8 +10,8 @@ from decimal import Decimal
 from pathlib import Path
 
 import pytest
-from backup_checks import dynamo
-from cluster_process import ClusterProcess, run
+from drivers.backup_checks import dynamo
+from processes.cluster_process import ClusterProcess, run
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import RAW, Database, backups, connect

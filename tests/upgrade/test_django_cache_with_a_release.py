@@ -6,7 +6,7 @@ from pathlib import Path
 
 import django_worker
 import pytest
-from cluster_process import SMALL_NODE, ClusterProcess, run
+from processes.cluster_process import SMALL_NODE, ClusterProcess, run
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import connect

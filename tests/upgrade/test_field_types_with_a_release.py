@@ -4,12 +4,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, run
-from ddb_backups import restore_to, set_recovery, wait_for_point
-from ddb_clients import create_client, create_table, wire
+from drivers.ddb_backups import restore_to, set_recovery, wait_for_point
+from drivers.ddb_clients import create_client, create_table, wire
 from field_types_client import PLAIN, UNTIL
-from gateway_process import GatewayProcess
-from typed_fields import ITEMS, SPEC, check_typed, create_typed
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, run
+from processes.gateway_process import GatewayProcess
+from samples.typed_fields import ITEMS, SPEC, check_typed, create_typed
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import Database, Field, Index, InvalidRequest, backups, connect

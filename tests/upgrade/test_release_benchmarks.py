@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import run
-from past_releases import RELEASES
-from stages import RELEASE
+from plugins.stages import RELEASE
+from processes.cluster_process import run
+from processes.past_releases import RELEASES
 
 from dynamo_bench.cli import main
 from dynamo_bench.harness.cluster import Cluster

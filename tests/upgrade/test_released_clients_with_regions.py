@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess, run
+from processes.cluster_process import ClusterProcess, run
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import connect

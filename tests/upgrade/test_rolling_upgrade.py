@@ -12,14 +12,14 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import cluster_process
 import pytest
 import yaml
-from cluster_process import Program, free_port, run, until
-from ddb_backups import back_up, read_items, restore, set_recovery, wait_until_active
-from ddb_clients import create_client, create_table, wire
-from gateway_process import GatewayProcess
-from past_releases import RELEASES, ROOT, python_for
+from drivers.ddb_backups import back_up, read_items, restore, set_recovery, wait_until_active
+from drivers.ddb_clients import create_client, create_table, wire
+from processes import cluster_process
+from processes.cluster_process import Program, free_port, run, until
+from processes.gateway_process import GatewayProcess
+from processes.past_releases import RELEASES, ROOT, python_for
 
 from dynamo.protocol import (
     PROTOCOL_10,

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from web_server import find_holder, process_group, read_log, wait_for
+from processes.web_server import find_holder, process_group, read_log, wait_for
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import sync

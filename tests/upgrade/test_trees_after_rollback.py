@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from past_releases import FIRST_RELEASE, ROOT, python_for
+from processes.past_releases import FIRST_RELEASE, ROOT, python_for
 
 from dynamo.config import TableConfig
 from dynamo.model.keys import item_key, register_key

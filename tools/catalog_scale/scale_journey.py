@@ -3,9 +3,9 @@
 import re
 from pathlib import Path
 
-from browser import open_browser
+from drivers.browser import open_browser
 from scale_products import choose_last
-from storefront_tab import Tab
+from shop.storefront_tab import Tab
 
 from dynamo_bench.shop.process import ShopProcess
 

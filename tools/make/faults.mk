@@ -10,7 +10,7 @@ refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error 
 # 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
 # new ones for a limited time: FIRST=100000 MINUTES=60.
 sim: $(INSTALLED)
-	PYTHONPATH=tests/support $(BIN)/python -m cluster_simulation $(strip $(SEED:%=--seed %) $(SEEDS:%=--seeds %) \
+	PYTHONPATH=tests/support $(BIN)/python -m scenarios.cluster_simulation $(strip $(SEED:%=--seed %) $(SEEDS:%=--seeds %) \
 	    $(FIRST:%=--first %) $(MINUTES:%=--minutes %) $(ONLY:%=--only %) $(JOBS:%=--jobs %) \
 	    $(call flag,REGIONS,--regions) $(call flag,TRACE,--trace) $(call flag,SHRINK,--shrink))
 
@@ -34,7 +34,7 @@ sim-shop: $(INSTALLED)
 sim-transactions: SEEDS = 200
 sim-transactions: $(INSTALLED)
 	$(call refuse,MINUTES ONLY TRACE SHRINK)
-	PYTHONPATH=tests/support $(BIN)/python -m transaction_simulation $(JOBS:%=--jobs %) $(call flag,REGIONS,--regions) \
+	PYTHONPATH=tests/support $(BIN)/python -m scenarios.transaction_simulation $(JOBS:%=--jobs %) $(call flag,REGIONS,--regions) \
 	    $(if $(SEED),--first $(SEED) --seeds 1,--seeds $(SEEDS) $(FIRST:%=--first %))
 
 # Real nodes killed, stopped, wiped and cut off under load; docs/internals/chaos.md. Repeat: make chaos SEED=42.

@@ -14,7 +14,7 @@ LOWEST_TESTED := tests/compatibility tests/integration/manual/test_docs_examples
 # Tests of modules that are not compiled.
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
     $(wildcard tests/unit/dynamo_client/cli/test_cli_*.py) tests/unit/dynamo_client/transfer/test_transfer.py
-# Chooses the cases of costly tests, and the new seeds; see tests/support/rotation.py. `all` runs every case.
+# Chooses the cases of costly tests, and the new seeds; see tests/support/plugins/rotation.py. `all` runs every case.
 COMMIT := $(or $(shell git rev-parse --short=8 HEAD 2>/dev/null),0)
 export ROTATION := $(or $(ROTATION),$(COMMIT))
 ROTATED_SEED = $(shell echo '$(patsubst all,$(COMMIT),$(ROTATION))' | cksum | cut -d ' ' -f 1)
@@ -36,7 +36,7 @@ PYTEST_COMPILED = DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BI
 # The tests start hundreds of processes, which start faster from bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-# tests/support/stages.py assigns each test to one of these.
+# tests/support/plugins/stages.py assigns each test to one of these.
 STAGES := short-virtual short-real virtual real newest processes operations long-virtual long-real exclusive
 
 .PHONY: test test-ci test-all test-rest static test-system test-operations test-long test-fast $(STAGES) on-newest \

@@ -4,7 +4,7 @@ n1 remembers n2 and n3, which are gone; the current members are n1, n4 and n5.
 """
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
 
 from dynamo.model.types import NodeId
 

@@ -4,7 +4,7 @@ These tests issue no reads, so read repair cannot help.
 """
 
 import pytest
-from disk_cluster import CATALOG, SESSION, DiskCluster, done
+from clusters.disk_cluster import CATALOG, SESSION, DiskCluster, done
 
 from dynamo.messages.events import PeerDown, PeerUp
 from dynamo.model.types import NodeId

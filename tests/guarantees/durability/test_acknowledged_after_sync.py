@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from cluster_process import until
-from generous_timeouts import raise_default_timeouts
-from watched_disk import WatchedFiles
+from fakes.watched_disk import WatchedFiles
+from processes.cluster_process import until
+from timing.generous_timeouts import raise_default_timeouts
 
 from dynamo.storage.engine import LogEngine
 from dynamo.storage.port import EngineOptions

@@ -5,7 +5,7 @@ that it acknowledged.
 """
 
 import pytest
-from disk_cluster import DiskCluster, done
+from clusters.disk_cluster import DiskCluster, done
 
 from dynamo.errors import CorruptData
 from dynamo.messages.strong import STRONG_PUT, StrongPut

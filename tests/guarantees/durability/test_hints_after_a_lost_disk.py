@@ -1,7 +1,7 @@
 """A sloppy write keeps W copies if an owner is rebuilt before the write's hint is delivered."""
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster
 
 from dynamo.repair.passes.records import RecordPasses
 

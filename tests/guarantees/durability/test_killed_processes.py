@@ -7,8 +7,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess, until
-from verified_load import VerifiedLoad, wait_until_all_serve
+from drivers.verified_load import VerifiedLoad, wait_until_all_serve
+from processes.cluster_process import ClusterProcess, until
 
 from dynamo_client import connect
 

@@ -4,7 +4,7 @@ A hint could be missed if it moved after its owner began the snapshot but before
 """
 
 import pytest
-from disk_cluster import CLIENT, DiskCluster, done
+from clusters.disk_cluster import CLIENT, DiskCluster, done
 
 from dynamo.messages.snapshot import (
     BEGIN_SNAPSHOT,

@@ -6,7 +6,7 @@ The in-memory cluster gives these tests control over crashes, clocks and message
 from itertools import permutations
 
 import pytest
-from disk_cluster import SESSION, WALL_MS, DiskCluster, done, gaps_in
+from clusters.disk_cluster import SESSION, WALL_MS, DiskCluster, done, gaps_in
 
 from dynamo.messages.kv import Failed, PutResponse
 from dynamo_client._cluster.clock import ClusterClock

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from disk_cluster import CART, DiskCluster, done, small
+from clusters.disk_cluster import CART, DiskCluster, done, small
 
 from dynamo.config import Limits
 from dynamo.coordination.writes import record_builder

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, small
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done, small
 
 from dynamo.errors import Code
 from dynamo.messages.kv import failure_of

@@ -1,7 +1,7 @@
 """P4 for `lww` tables: causality takes precedence over timestamps, and clock skew is bounded."""
 
 import pytest
-from disk_cluster import SESSION, DiskCluster, done
+from clusters.disk_cluster import SESSION, DiskCluster, done
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.kv import Failed, failure_of

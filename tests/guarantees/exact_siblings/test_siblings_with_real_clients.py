@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
-from generous_timeouts import delay_failover, raise_default_timeouts
+from timing.generous_timeouts import delay_failover, raise_default_timeouts
 
 from dynamo_client import Database, TooManySiblings, connect
 from dynamo_node import LocalCluster

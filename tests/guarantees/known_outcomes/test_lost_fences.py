@@ -1,8 +1,8 @@
 """P8: an owner that lacks a fence does not apply a write that was reported as not applied."""
 
 import pytest
-from membership_cluster import CART, KEYS, N1, N2, N3, N4, MembershipCluster
-from quiet_run import QuietRun
+from clusters.membership_cluster import CART, KEYS, N1, N2, N3, N4, MembershipCluster
+from simulator.quiet_run import QuietRun
 
 from dynamo.coordination.writes.outcomes import NOT_APPLIED
 from dynamo.errors import Code

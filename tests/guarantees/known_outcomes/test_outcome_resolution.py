@@ -10,9 +10,9 @@ from pathlib import Path
 from time import monotonic
 
 import pytest
-from cluster_process import ClusterProcess, pause, until
-from scraping import until_metrics
-from verified_load import wait_until_all_serve
+from drivers.scraping import until_metrics
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import ClusterProcess, pause, until
 
 from dynamo_client import Database, OutcomeUnknown, Unavailable, connect
 

@@ -6,7 +6,7 @@ Every copy of a partition must carry the low watermark below which outcomes are 
 from collections.abc import Callable, Iterator
 
 import pytest
-from membership_cluster import CART, KEYS, N1, N2, N3, N4, N5, MembershipCluster
+from clusters.membership_cluster import CART, KEYS, N1, N2, N3, N4, N5, MembershipCluster
 from mutations.catalog import RARE, apply_mutation
 
 from dynamo.messages.kv import OUTCOME_REQUEST, PUT_RESPONSE, OutcomeRequest

@@ -3,7 +3,7 @@
 from itertools import combinations
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster
 
 from dynamo.membership.reconfiguration import change, manager
 from dynamo.membership.reconfiguration.system_replication import HOLD_MS

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from disk_cluster import DiskCluster, small
-from ledger_cluster import Ledger, result_of
+from clusters.disk_cluster import DiskCluster, small
+from clusters.ledger_cluster import Ledger, result_of
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

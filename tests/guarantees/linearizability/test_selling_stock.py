@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess, run
+from processes.cluster_process import ClusterProcess, run
 
 from dynamo_client import connect
 

@@ -4,8 +4,8 @@ tests/simulation checks whole histories under random faults.
 """
 
 import pytest
-from disk_cluster import CLIENT
-from ledger_cluster import LEDGER, Ledger, result_of
+from clusters.disk_cluster import CLIENT
+from clusters.ledger_cluster import LEDGER, Ledger, result_of
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

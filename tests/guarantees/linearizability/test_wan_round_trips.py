@@ -7,7 +7,7 @@ from itertools import product
 from typing import Any, NamedTuple
 
 import pytest
-from ledger_cluster import LEDGER, Ledger, result_of
+from clusters.ledger_cluster import LEDGER, Ledger, result_of
 
 from dynamo.coordination.fitness import FitnessService
 from dynamo.messages.strong import STRONG_GET, AcceptRequest, StrongGet

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import pytest
+from drivers.table_kinds import EVENTUAL_KINDS, KINDS, REGISTER_KINDS, TableKind
 from simulated_table import SimulatedTable, run_on_table
-from table_kinds import EVENTUAL_KINDS, KINDS, REGISTER_KINDS, TableKind
 
 GUARANTEES = [f"P{number}" for number in range(1, 11)]
 

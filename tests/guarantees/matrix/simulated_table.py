@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import product
 from typing import Any
 
-from simulated_loop import CLIENT, Simulation
-from table_kinds import TableKind
+from drivers.table_kinds import TableKind
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
 from dynamo.model.types import ItemKey

@@ -6,10 +6,7 @@ from itertools import product
 from math import inf
 
 import pytest
-from guarantee_matrix import GUARANTEES, NOT_APPLICABLE, TESTED, cells
-from simulated_loop import CLIENT, ClientProcess
-from simulated_table import SHAPE, SimulatedTable, collect_errors
-from table_kinds import (
+from drivers.table_kinds import (
     EVENTUAL_KINDS,
     KINDS,
     REGISTER_KINDS,
@@ -19,6 +16,9 @@ from table_kinds import (
     Strong,
     Transactional,
 )
+from guarantee_matrix import GUARANTEES, NOT_APPLICABLE, TESTED, cells
+from simulated_table import SHAPE, SimulatedTable, collect_errors
+from simulator.simulated_loop import CLIENT, ClientProcess
 
 from dynamo.config import Limits, NodeLimits
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState

@@ -1,8 +1,8 @@
 """P6: a rebuild copies no item to a node outside its table's N, where no delete would reach it."""
 
 import pytest
+from drivers.table_kinds import Sibling, Strong, TableKind
 from simulated_table import SimulatedTable, run_on_table
-from table_kinds import Sibling, Strong, TableKind
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 from dataclasses import replace
 
 import pytest
+from drivers.table_kinds import Sibling, Strong, TableKind
 from mutations.request_rules import expect_detection
 from simulated_table import SHAPE, SimulatedTable, run_on_table
-from table_kinds import Sibling, Strong, TableKind
-from tiny_limits import CHOICES, apply_tiny_limits
+from simulator.tiny_limits import CHOICES, apply_tiny_limits
 
 from dynamo.config import Limits
 

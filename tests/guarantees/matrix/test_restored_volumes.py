@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 from disk_images import SHORT_DAYS, expect_copies, revert, take_images
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from drivers.table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
 from simulated_table import SimulatedTable, collect_errors, run_on_table
-from table_kinds import EVENTUAL_KINDS, Sibling, Strong, TableKind
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo.config import Limits
 from dynamo.kernel.node_core import NodeCore

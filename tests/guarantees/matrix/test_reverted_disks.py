@@ -6,9 +6,16 @@ from random import Random
 
 import pytest
 from disk_images import SHORT_DAYS, expect_copies, revert, take_images
-from recovery_simulation import archiving
+from drivers.table_kinds import (
+    EVENTUAL_KINDS,
+    REGISTER_KINDS,
+    GatewayError,
+    Sibling,
+    Strong,
+    TableKind,
+)
+from scenarios.recovery_simulation import archiving
 from simulated_table import SimulatedTable, run_on_table
-from table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong, TableKind
 
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.recovery.boot import ROLLED_BACK

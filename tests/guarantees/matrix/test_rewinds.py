@@ -11,8 +11,9 @@ from itertools import count
 
 import pytest
 from disk_images import revert, take_images
-from recovery_simulation import archiving
-from rewind_simulation import (
+from drivers.table_kinds import TABLE, Sibling, Strong
+from scenarios.recovery_simulation import archiving
+from scenarios.rewind_simulation import (
     LOST_DISK,
     REPLACED_HOST,
     SHORTENED_LEAVE,
@@ -24,10 +25,9 @@ from rewind_simulation import (
     TransactionalWitness,
     insist,
 )
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from scenarios.transaction_simulation.upkeep import run_upkeep
 from simulated_table import collect_errors, run_on_table
-from table_kinds import TABLE, Sibling, Strong
-from transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.keys import partition_of_key

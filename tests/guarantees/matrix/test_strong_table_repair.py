@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
+from drivers.table_kinds import Strong
 from simulated_table import SimulatedTable, run_on_table
-from table_kinds import Strong
 
 from dynamo.model.keys import register_key
 from dynamo.model.types import ItemKey

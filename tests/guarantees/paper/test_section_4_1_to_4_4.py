@@ -4,7 +4,7 @@ from collections import Counter
 
 import mmh3
 import pytest
-from disk_cluster import CART, DiskCluster, done
+from clusters.disk_cluster import CART, DiskCluster, done
 
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, NodeId, PartitionId, Stamp, Token

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
-from disk_cluster import CART, CLIENT, DiskCluster, done
+from clusters.disk_cluster import CART, CLIENT, DiskCluster, done
 
 from dynamo.config import PRESETS, builtin
 from dynamo.coordination.reads.quorum_read import QuorumRead

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from disk_cluster import DiskCluster, done, small
+from clusters.disk_cluster import DiskCluster, done, small
 
 from dynamo.messages.kv import Failed
 from dynamo.model.types import NodeId

@@ -1,6 +1,6 @@
 """The Dynamo paper, section 4.7: anti-entropy with Merkle trees."""
 
-from anti_entropy_replicas import AntiEntropyReplicas
+from clusters.anti_entropy_replicas import AntiEntropyReplicas
 
 from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
 from dynamo.messages.passes import SUMMARIES, ComparePass, PassDiffers, PulledItems, PullItems

@@ -7,7 +7,7 @@ to discover a failure.
 from math import log2
 
 import pytest
-from disk_cluster import DiskCluster, done
+from clusters.disk_cluster import DiskCluster, done
 
 from dynamo.model.types import NodeId
 from dynamo.testing.cluster.swim import SwimCluster

@@ -8,7 +8,7 @@ once from each of N-W+1 former owners.
 from collections import Counter
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N4, MembershipCluster, populated_cluster
+from clusters.membership_cluster import KEYS, N1, N2, N4, MembershipCluster, populated_cluster
 
 from dynamo.messages.events import Event, Received
 from dynamo.messages.kv import REPLICA_SCAN

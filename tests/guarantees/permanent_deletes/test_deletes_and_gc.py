@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done
-from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done
+from clusters.gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
 
 from dynamo.errors import Code
 from dynamo.merkle.forest import Forest

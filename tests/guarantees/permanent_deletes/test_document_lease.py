@@ -5,7 +5,7 @@ See design/records.md#expiry-of-documents.
 
 import msgspec
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.coordination.writes.lease import LEASE_MS, META_NAME
 from dynamo.membership import upgrade

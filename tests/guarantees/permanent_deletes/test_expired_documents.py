@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from disk_cluster import WALL_MS, DiskCluster, done, small
+from clusters.disk_cluster import WALL_MS, DiskCluster, done, small
 
 from dynamo.crdt.documents import read_as_python
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes

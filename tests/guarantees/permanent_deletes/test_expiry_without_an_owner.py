@@ -6,8 +6,8 @@ See design/records.md#deleting-expired-values.
 from random import Random
 
 import pytest
-from disk_cluster import OPTIONS
-from membership_cluster import N1, N2, N3, N4, MembershipCluster
+from clusters.disk_cluster import OPTIONS
+from clusters.membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes

@@ -6,7 +6,7 @@ See design/records.md#deleting-expired-values.
 from itertools import pairwise
 
 import pytest
-from membership_cluster import N1, MembershipCluster
+from clusters.membership_cluster import N1, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.crdt.entries import Entry, Kind, encode_change

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster
 
 from dynamo.messages.anti_entropy import GC_SAFETY_REQUEST
 from dynamo.messages.events import Received

@@ -6,7 +6,7 @@ See design/records.md#touches.
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, small
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done, small
 
 from dynamo.errors import Code
 from dynamo.messages.kv import REPLICA_STORED, ReplicaPut, ReplicaStored, failure_of

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from disk_cluster import SESSION, DiskCluster, done, small
+from clusters.disk_cluster import SESSION, DiskCluster, done, small
 
 from dynamo.coordination.identity import Identity
 from dynamo.crdt.entries import Entry, Kind, encode_changes

@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.due import index as due_index

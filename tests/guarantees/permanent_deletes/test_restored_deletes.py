@@ -5,8 +5,8 @@ owners agreed, records restored later would be dropped as stale.
 """
 
 import pytest
-from disk_cluster import CART, CLIENT, DiskCluster, done
-from gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
+from clusters.disk_cluster import CART, CLIENT, DiskCluster, done
+from clusters.gc_cluster import DAY_MS, HOUR_MS, KEYS, NODES, new_cluster, raw, removed
 
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,

@@ -1,7 +1,7 @@
 """A write has one value and one expiry, however often it was sent (design/records.md#expiry)."""
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.crdt.entries import Entry, Kind, encode_change

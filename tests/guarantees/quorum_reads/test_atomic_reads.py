@@ -7,8 +7,8 @@ See design/requests.md#blocking-read-repair.
 """
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster
-from membership_cluster import KEYS, N1, joining_cluster
+from clusters.disk_cluster import CART, SESSION, DiskCluster
+from clusters.membership_cluster import KEYS, N1, joining_cluster
 
 from dynamo.errors import Code
 from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, Get

@@ -4,7 +4,7 @@ See design/repair.md#rebuilds.
 """
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, address_of
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, address_of
 
 from dynamo.errors import CorruptData
 from dynamo.model.types import ItemKey
@@ -32,7 +32,7 @@ class CorruptibleEngine(MemoryEngine):
 
 @pytest.fixture(autouse=True)
 def corruptible_stores(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("membership_cluster.MemoryEngine", CorruptibleEngine)
+    monkeypatch.setattr("clusters.membership_cluster.MemoryEngine", CorruptibleEngine)
 
 
 def corrupt(cluster: MembershipCluster, keys: list[bytes]) -> list[ItemKey]:

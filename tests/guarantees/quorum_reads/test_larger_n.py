@@ -1,7 +1,7 @@
 """P3 and P5 for nodes that skip the epoch in which N was raised."""
 
 import pytest
-from membership_cluster import KEYS, N1, N4, N5, MembershipCluster
+from clusters.membership_cluster import KEYS, N1, N4, N5, MembershipCluster
 
 WIDER = ("alter table", "cart", {"n": 5, "r": 4, "w": 2})
 

@@ -7,7 +7,7 @@ strict put on n1 and n3 (old ring) would be invisible to a get on n2 and n4 (new
 from typing import Any
 
 import pytest
-from membership_cluster import CART, CLIENT, KEYS, N1, N2, N3, N4, MembershipCluster
+from clusters.membership_cluster import CART, CLIENT, KEYS, N1, N2, N3, N4, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.messages.batch import BATCH_PUT, BatchPut

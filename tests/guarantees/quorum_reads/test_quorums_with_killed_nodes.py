@@ -6,8 +6,8 @@ from pathlib import Path
 from statistics import median
 
 import pytest
-from cluster_process import ClusterProcess, until
-from verified_load import VerifiedLoad, wait_until_all_serve
+from drivers.verified_load import VerifiedLoad, wait_until_all_serve
+from processes.cluster_process import ClusterProcess, until
 
 from dynamo_client import (
     Database,

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from membership_cluster import MembershipCluster, is_ring_error
+from clusters.membership_cluster import MembershipCluster, is_ring_error
 
 from dynamo.membership.reconfiguration.plan import Join, Leave, MemberChange, plan_change
 from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE

@@ -7,7 +7,7 @@ therefore serves no reads or writes until it has received a peer message.
 from typing import Any
 
 import pytest
-from single_node import SingleNode, sent
+from clusters.single_node import SingleNode, sent
 
 from dynamo.errors import Code
 from dynamo.messages.events import PeerUp

@@ -1,7 +1,7 @@
 """P5: a rolled-back node is rebuilt even if it restarted several times before meeting a peer."""
 
 import pytest
-from quiet_run import QuietRun
+from simulator.quiet_run import QuietRun
 
 
 @pytest.mark.slow

@@ -5,9 +5,9 @@ from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace
 
-import membership_cluster
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N5, MembershipCluster, address_of
+from clusters import membership_cluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, N5, MembershipCluster, address_of
 
 from dynamo.config import builtin
 from dynamo.messages.kv import ReplicaPage

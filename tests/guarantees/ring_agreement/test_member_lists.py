@@ -1,7 +1,7 @@
 """A list of members as one change: consent, dead members, waiting nodes and change streams."""
 
 import pytest
-from membership_cluster import CART, KEYS, MembershipCluster, address_of
+from clusters.membership_cluster import CART, KEYS, MembershipCluster, address_of
 
 from dynamo.errors import Code
 from dynamo.membership.reconfiguration.candidates import EXPIRY_MS, GATHER_LISTED_MS, GATHER_MS

@@ -1,7 +1,7 @@
 """P10: two members with the same ring epoch have the same ring; concurrent joins are safe."""
 
 import pytest
-from epoch_simulation import NAMES, EpochSimulation, ring_of
+from scenarios.epoch_simulation import NAMES, EpochSimulation, ring_of
 
 from dynamo.membership.reconfiguration.change import ProgressReport, Quorum, RingChange
 from dynamo.membership.reconfiguration.plan import Join, plan_change

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-import membership_cluster
 import pytest
-from membership_cluster import KEYS, MembershipCluster, address_of
+from clusters import membership_cluster
+from clusters.membership_cluster import KEYS, MembershipCluster, address_of
 
 from dynamo.config import builtin
 from dynamo.membership.reconfiguration.newcomers import ABSENT_MS

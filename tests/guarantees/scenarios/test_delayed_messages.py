@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from disk_cluster import CART, CLIENT, DiskCluster, done
+from clusters.disk_cluster import CART, CLIENT, DiskCluster, done
 
 from dynamo.messages.events import Persisted
 from dynamo.messages.kv import OUTCOME_REQUEST, OutcomeRequest, OutcomeResponse, PutResponse

@@ -7,7 +7,7 @@ from the deduplication window, which would revive the old value.
 from typing import Any
 
 import pytest
-from membership_cluster import CLIENT, MembershipCluster
+from clusters.membership_cluster import CLIENT, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.messages.batch import REPLICA_GETS, ReplicaGets

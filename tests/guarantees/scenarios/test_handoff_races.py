@@ -1,7 +1,7 @@
 """Races between hinted handoff, new writes and crashes."""
 
 import pytest
-from disk_cluster import DiskCluster, done
+from clusters.disk_cluster import DiskCluster, done
 
 from dynamo.messages.kv import PutResponse
 from dynamo.model.types import NodeId

@@ -5,7 +5,7 @@ for that key must not cover the lost one.
 """
 
 import pytest
-from disk_cluster import DiskCluster, done
+from clusters.disk_cluster import DiskCluster, done
 
 from dynamo.messages.kv import PutResponse
 

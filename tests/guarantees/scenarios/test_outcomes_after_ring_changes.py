@@ -5,8 +5,8 @@ would return a value that was reported as not applied.
 """
 
 import pytest
-from membership_cluster import MembershipCluster, populated_cluster
-from records import record
+from clusters.membership_cluster import MembershipCluster, populated_cluster
+from samples.records import record
 
 from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED, UNKNOWN

@@ -1,6 +1,6 @@
 """A retry through another coordinator gives a write a second dot; all its dots are one event."""
 
-from disk_cluster import SESSION, DiskCluster, done
+from clusters.disk_cluster import SESSION, DiskCluster, done
 
 KEY = b"cart of alice"
 

@@ -5,7 +5,7 @@ exactly what its context covers, leaving at most one sibling per writer.
 """
 
 import pytest
-from disk_cluster import DiskCluster, done
+from clusters.disk_cluster import DiskCluster, done
 
 from dynamo.records.codec import decode_record
 from dynamo.records.record import siblings

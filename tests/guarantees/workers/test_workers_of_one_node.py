@@ -3,9 +3,9 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-import membership_cluster
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, MembershipCluster
+from clusters import membership_cluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.coordination.writes.non_owner import assign_non_owner_slots

@@ -3,9 +3,9 @@
 from dataclasses import replace
 from itertools import combinations
 
-import membership_cluster
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
+from clusters import membership_cluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, N5, MembershipCluster, address_of
 
 from dynamo.config import builtin
 from dynamo.errors import Code

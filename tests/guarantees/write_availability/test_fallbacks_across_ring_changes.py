@@ -4,7 +4,16 @@ See design/requests.md#when-no-owner-is-reachable.
 """
 
 import pytest
-from membership_cluster import CART, N1, N2, N3, N4, WALL_MS, MembershipCluster, populated_cluster
+from clusters.membership_cluster import (
+    CART,
+    N1,
+    N2,
+    N3,
+    N4,
+    WALL_MS,
+    MembershipCluster,
+    populated_cluster,
+)
 
 from dynamo.errors import Code
 from dynamo.messages.kv import FAILED, PUT, PUT_RESPONSE, Put

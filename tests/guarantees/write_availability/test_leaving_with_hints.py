@@ -1,7 +1,7 @@
 """P2: a leaving member delivers its hints before it is removed."""
 
 import pytest
-from membership_cluster import MembershipCluster, address_of
+from clusters.membership_cluster import MembershipCluster, address_of
 
 from dynamo.membership.reconfiguration.change import LEAVER_TIMEOUT_MS
 from dynamo.messages.kv import PUT_RESPONSE

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, gaps_in, small
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done, gaps_in, small
 
 from dynamo.coordination.peers import SILENT_AFTER_MS
 from dynamo.coordination.writes.follow_up import GAPS_MAX

@@ -6,7 +6,7 @@ Five nodes with N/R/W = 3/2/2: the three owners are down and the two fallback no
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, gaps_in, small
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done, gaps_in, small
 
 from dynamo.coordination.writes.outcomes import APPLIED, NOT_APPLIED
 from dynamo.errors import Code

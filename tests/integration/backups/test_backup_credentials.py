@@ -10,8 +10,8 @@ import pytest
 from botocore.credentials import (
     AssumeRoleCredentialFetcher,
 )
-from fake_s3 import PAGE_KEYS, FakeS3, fake_s3
-from fake_sts import FakeSts, fake_sts
+from fakes.s3 import PAGE_KEYS, FakeS3, fake_s3
+from fakes.sts import FakeSts, fake_sts
 
 from dynamo_client.backups.processes.pool import run_offline
 from dynamo_client.backups.repository import aws_credentials, s3

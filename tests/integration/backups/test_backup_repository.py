@@ -10,8 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import back_up_and_restore, content, dynamo, find_files, flip_bit, numbers
-from cluster_process import CLIENT_COMMAND, Program, until
+from drivers.backup_checks import (
+    back_up_and_restore,
+    content,
+    dynamo,
+    find_files,
+    flip_bit,
+    numbers,
+)
+from processes.cluster_process import CLIENT_COMMAND, Program, until
 
 from dynamo.encryption.errors import NoKeyFile, WrongKey
 from dynamo.encryption.key_file import create_key_file, rotate_key

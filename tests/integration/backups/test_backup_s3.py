@@ -12,11 +12,11 @@ from pathlib import Path
 
 import boto3
 import pytest
-from backup_checks import back_up_and_restore, content, dynamo, numbers, one_node
 from botocore.exceptions import BotoCoreError, ClientError
-from cluster_process import until
-from fake_s3 import CUT, DROP, FLIP, FakeS3, fake_s3, point_boto3_at
-from recovery_simulation import archiving
+from drivers.backup_checks import back_up_and_restore, content, dynamo, numbers, one_node
+from fakes.s3 import CUT, DROP, FLIP, FakeS3, fake_s3, point_boto3_at
+from processes.cluster_process import until
+from scenarios.recovery_simulation import archiving
 
 from dynamo.encryption.key_file import create_key_file
 from dynamo.toolkit.process.child import ChildProcess, tie_to_parent

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import dynamo, find_files, numbers, one_node
-from cluster_process import CLIENT_COMMAND, Program, until
+from drivers.backup_checks import dynamo, find_files, numbers, one_node
+from processes.cluster_process import CLIENT_COMMAND, Program, until
 
 from dynamo.errors import InvalidRequest, Overloaded
 from dynamo_client import Database, backups

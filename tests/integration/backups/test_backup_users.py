@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import dynamo, flip_bit, one_node
-from secure_cluster import secure_cluster
+from clusters.secure_cluster import secure_cluster
+from drivers.backup_checks import dynamo, flip_bit, one_node
 
 from dynamo.encryption.key_file import create_key_file
 from dynamo.errors import CorruptData, PermissionDenied, Unauthenticated

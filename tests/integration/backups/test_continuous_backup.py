@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from backup_checks import find_files
-from cluster_process import until
+from drivers.backup_checks import find_files
+from processes.cluster_process import until
 
 from dynamo_bench.chaos.lifecycle.deployment import Deployment
 from dynamo_bench.chaos.lifecycle.waiting import eventually

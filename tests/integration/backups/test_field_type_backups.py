@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from typed_fields import ITEMS, SPEC, check_typed, create_typed
+from samples.typed_fields import ITEMS, SPEC, check_typed, create_typed
 
 from dynamo.transactions.table_model.native import TableModel
 from dynamo_client import Database, Field, InvalidRequest, backups, connect

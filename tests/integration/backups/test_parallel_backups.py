@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import content, dynamo, one_node
+from drivers.backup_checks import content, dynamo, one_node
 
 from dynamo.config import builtin
 from dynamo.encryption.key_file import create_key_file

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import dynamo
-from recovery_simulation import archiving
+from drivers.backup_checks import dynamo
+from scenarios.recovery_simulation import archiving
 
 from dynamo.config import builtin
 from dynamo.encryption.key_file import create_key_file

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable
 
 import pytest
-from backup_checks import one_node
+from drivers.backup_checks import one_node
 
 from dynamo_client import Database, InvalidRequest, UnknownTable
 from dynamo_client.backups.processes.pool import WorkerFailed, choose_processes, run_jobs

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, run
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, run
 
 from dynamo.config import builtin
 from dynamo.errors import CorruptData, InvalidRequest, Unavailable

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import grpc
 import pytest
-from cluster_process import until
-from memory_registers import read_whole_log
+from fakes.memory_registers import read_whole_log
+from processes.cluster_process import until
 
 from dynamo.config import builtin
 from dynamo.errors import InvalidContext

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import ENVIRONMENT, NODE_COMMAND, ClusterProcess, Program, run, until
+from processes.cluster_process import ENVIRONMENT, NODE_COMMAND, ClusterProcess, Program, run, until
 
 from dynamo.toolkit.process.child import python_command
 from dynamo_bench.harness import forks

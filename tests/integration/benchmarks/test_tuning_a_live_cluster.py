@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from cluster_process import pause, run
+from processes.cluster_process import pause, run
 
 from dynamo.config import TableConfig, builtin
 from dynamo.model.types import TableId

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import pause
+from processes.cluster_process import pause
 from typer.testing import CliRunner
 
 from dynamo_bench.chaos import run

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 import pytest
 import pytest_asyncio
-from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run
-from verified_load import wait_until_all_serve
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run
 
 from dynamo.toolkit.staleness import histograms
 from dynamo.toolkit.staleness.store import simulate_cluster

@@ -8,14 +8,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import ENVIRONMENT, SMALL_NODE, ClusterProcess
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import ENVIRONMENT, SMALL_NODE, ClusterProcess
 
 from dynamo_client.sync import connect
 from dynamo_node import ThreadedCluster
 
 pytestmark = pytest.mark.integration
-SUPPORT = Path(__file__).parents[2] / "support"
+PROGRAMS = Path(__file__).parents[2] / "support" / "programs"
 WINDOWS_DEFAULTS = """
 import ntpath, os, sys, types, typer.core
 typer.core.os = types.SimpleNamespace(**vars(os) | {"name": "nt"})
@@ -53,11 +53,11 @@ def test_the_defaults_of_windows_change_no_text(monkeypatch: pytest.MonkeyPatch)
 async def test_a_cluster_and_its_clients_need_nothing_of_linux(
     tmp_path, monkeypatch, checks
 ) -> None:
-    shutil.copy(SUPPORT / "imitated_macos.py", tmp_path / "sitecustomize.py")
+    shutil.copy(PROGRAMS / "imitated_macos.py", tmp_path / "sitecustomize.py")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     node = "env", f"PYTHONPATH={tmp_path}:{ENVIRONMENT['PYTHONPATH']}", *SMALL_NODE
     async with ClusterProcess(tmp_path / "data", 2, command=node) as cluster:
-        tour = run_python("-P", SUPPORT / "platform_tour.py", cluster.seeds, *checks.split())
+        tour = run_python("-P", PROGRAMS / "platform_tour.py", cluster.seeds, *checks.split())
         assert tour.startswith(b"darwin: 0 of")
         _, report = await Doctor(cluster.seeds).run()
         assert "Nonblocking disk reads are inactive" in report

@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_process import until
-from forwarder import Forwarder, Policy
+from fakes.forwarder import Forwarder, Policy
+from processes.cluster_process import until
 
 from dynamo.config import PRESETS, builtin
 from dynamo_client import Database, backups, connect

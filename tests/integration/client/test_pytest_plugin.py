@@ -80,8 +80,8 @@ def test_tests_on_a_shared_cluster_are_isolated(tmp_path, workers):
     (tmp_path / "pytest.ini").write_text(
         f"[pytest]\ndynamo_shared = true\npythonpath = {support}\n"
     )
-    shutil.copy(support / "shared_cluster_project.py", tmp_path / "test_app.py")
-    users = shutil.copy(support / "shared_cluster_users.yml", tmp_path)
+    shutil.copy(support / "programs" / "shared_cluster_project.py", tmp_path / "test_app.py")
+    users = shutil.copy(support / "programs" / "shared_cluster_users.yml", tmp_path)
     CertificateDirectory(tmp_path / "certs").initialize(load(Path(users)).nodes)
     command = [sys.executable, "-m", "pytest", "-q", "-Werror", "--strict-markers", "--tb=short"]
     command += ["-p", "dynamo_pytest", "-p", "xdist", f"-n{workers}", "--dist=each"]

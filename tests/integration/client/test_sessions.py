@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess
-from verified_load import wait_until_all_serve
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import ClusterProcess
 
 from dynamo_client import InvalidRequest
 from dynamo_client import connect as connect_async

@@ -15,10 +15,10 @@ from signal import SIGCONT, SIGSTOP
 from subprocess import PIPE
 
 import pytest
-import suspended_client
-from cluster_process import until
-from forwarder import Forwarder
-from generous_timeouts import TIMEOUT_MS, TIMING, delay_failover, raise_default_timeouts
+from fakes.forwarder import Forwarder
+from processes.cluster_process import until
+from programs import suspended_client
+from timing.generous_timeouts import TIMEOUT_MS, TIMING, delay_failover, raise_default_timeouts
 
 from dynamo.config import builtin
 from dynamo.membership.reconfiguration import manager

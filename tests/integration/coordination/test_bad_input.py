@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 import pytest_asyncio
-from cluster_process import ClusterProcess
-from frames_client import CART, CLIENT, SESSION, FramesClient, framed, get, packed, put
-from verified_load import wait_until_all_serve
+from drivers.frames_client import CART, CLIENT, SESSION, FramesClient, framed, get, packed, put
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import ClusterProcess
 
 from dynamo.errors import Code
 from dynamo.messages.kv import (

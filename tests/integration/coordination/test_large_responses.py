@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from cluster_process import pause, until
-from frames_client import CLIENT, FramesClient, get, put
+from drivers.frames_client import CLIENT, FramesClient, get, put
+from processes.cluster_process import pause, until
 
 from dynamo.config import builtin
 from dynamo.errors import Code

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from cluster_process import ClusterProcess, pause, until
-from frames_client import CLIENT, FramesClient, get, packed, put
-from scraping import until_metrics
-from verified_load import VerifiedLoad, wait_until_all_serve
+from drivers.frames_client import CLIENT, FramesClient, get, packed, put
+from drivers.scraping import until_metrics
+from drivers.verified_load import VerifiedLoad, wait_until_all_serve
+from processes.cluster_process import ClusterProcess, pause, until
 
 from dynamo.messages.kv import REPLICA_GET, PutResponse, ReplicaGet
 from dynamo.model.keys import item_key

@@ -7,9 +7,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess
-from ddb_backups import back_up, read_items, restore, wait_until_active
-from ddb_clients import create_client, create_table, wire
+from drivers.ddb_backups import back_up, read_items, restore, wait_until_active
+from drivers.ddb_clients import create_client, create_table, wire
+from processes.cluster_process import ClusterProcess
 
 from dynamo.toolkit.process.child import python_command
 from dynamo_client import InvalidRequest, connect

@@ -9,11 +9,9 @@ from contextlib import closing
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-import cluster_process
 import pytest
 from botocore.exceptions import ClientError
-from cluster_process import ClusterProcess, free_port, until
-from ddb_backups import (
+from drivers.ddb_backups import (
     back_up,
     build_import,
     read_items,
@@ -22,9 +20,11 @@ from ddb_backups import (
     wait_for_import,
     wait_until_active,
 )
-from ddb_clients import create_client, create_table, refused, wire
-from fake_s3 import Version
-from gateway_process import GatewayProcess
+from drivers.ddb_clients import create_client, create_table, refused, wire
+from fakes.s3 import Version
+from processes import cluster_process
+from processes.cluster_process import ClusterProcess, free_port, until
+from processes.gateway_process import GatewayProcess
 from prometheus_client.parser import text_string_to_metric_families
 
 from dynamo_client import Tls, connect

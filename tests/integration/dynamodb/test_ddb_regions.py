@@ -10,9 +10,17 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.exceptions import ClientError
-from cluster_process import ClusterProcess, free_port
-from ddb_clients import Client, build_index, create_client, create_table, placeholders, poll, wire
-from gateway_process import GatewayProcess
+from drivers.ddb_clients import (
+    Client,
+    build_index,
+    create_client,
+    create_table,
+    placeholders,
+    poll,
+    wire,
+)
+from processes.cluster_process import ClusterProcess, free_port
+from processes.gateway_process import GatewayProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
 

@@ -15,8 +15,8 @@ from typing import Any
 import boto3
 import pytest
 from boto3.dynamodb.conditions import Attr, Key
-from cluster_process import ENVIRONMENT, ClusterProcess, free_port
-from ddb_clients import build_key_schema, build_types, refused
+from drivers.ddb_clients import build_key_schema, build_types, refused
+from processes.cluster_process import ENVIRONMENT, ClusterProcess, free_port
 from pynamodb.attributes import NumberAttribute, UnicodeAttribute, VersionAttribute
 from pynamodb.connection import Connection
 from pynamodb.exceptions import PutError, TransactWriteError

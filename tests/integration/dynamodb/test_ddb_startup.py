@@ -3,8 +3,8 @@
 from collections.abc import AsyncIterator
 
 import pytest
-from cluster_process import until
-from gateway_process import GatewayProcess
+from processes.cluster_process import until
+from processes.gateway_process import GatewayProcess
 
 from dynamo_node.local.cluster import LocalCluster
 

@@ -20,7 +20,7 @@ from typing import IO
 import pytest
 import structlog
 import uvloop
-from cluster_process import ClusterProcess, run
+from processes.cluster_process import ClusterProcess, run
 
 from dynamo.config import ConfigError, SecurityConfig
 from dynamo.errors import StorageFailed

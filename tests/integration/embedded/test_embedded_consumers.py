@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess
+from processes.cluster_process import ClusterProcess
 
 from dynamo_client import InvalidRequest, sync
 from dynamo_node import Embedded

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from web_server import TIMEOUT_S, is_running, process_group, wait_for
+from processes.web_server import TIMEOUT_S, is_running, process_group, wait_for
 
 from dynamo_client import sync
 from dynamo_node import Embedded

@@ -13,7 +13,7 @@ from threading import Event
 from types import FrameType
 
 import pytest
-from web_server import wait_for
+from processes.web_server import wait_for
 
 from dynamo.storage.files import OsFiles
 from dynamo_client import (

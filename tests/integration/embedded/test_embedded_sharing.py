@@ -20,8 +20,15 @@ from pathlib import Path
 import pytest
 import structlog
 import uvloop
+from processes.web_server import (
+    find_holder,
+    is_running,
+    kill_holder,
+    process_group,
+    read_log,
+    wait_for,
+)
 from typer.testing import CliRunner
-from web_server import find_holder, is_running, kill_holder, process_group, read_log, wait_for
 
 from dynamo.errors import StorageFailed
 from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync

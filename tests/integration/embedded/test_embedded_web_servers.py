@@ -7,8 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster_process import free_port
-from web_server import TIMEOUT_S, fetch, fetch_many, kill_holder, process_group, read_log, wait_for
+from processes.cluster_process import free_port
+from processes.web_server import (
+    TIMEOUT_S,
+    fetch,
+    fetch_many,
+    kill_holder,
+    process_group,
+    read_log,
+    wait_for,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
 

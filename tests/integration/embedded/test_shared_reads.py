@@ -12,9 +12,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import linux_calls
 import pytest
-from web_server import find_holder, kill_holder, wait_for
+from processes.web_server import find_holder, kill_holder, wait_for
+from programs import linux_calls
 
 from dynamo_client import Unavailable, UnknownTable, connect, sync, sync_backups
 from dynamo_node import Embedded

@@ -12,9 +12,9 @@ from typing import Any
 import grpc
 import pytest
 import pytest_asyncio
-from cluster_process import until
+from drivers.table_operations import collect
+from processes.cluster_process import until
 from structlog.testing import capture_logs
-from table_operations import collect
 
 from dynamo.config import builtin
 from dynamo.replica.range_reader import RangeReader

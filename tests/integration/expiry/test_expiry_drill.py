@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster_process import free_port
+from processes.cluster_process import free_port
 from typer.testing import CliRunner
 
 from dynamo_bench.chaos.lifecycle.stores import StoreChecker

@@ -8,12 +8,12 @@ from typing import Any
 
 import grpc
 import pytest
+from clusters.secure_cluster import SecureCluster, secure_cluster
 from google.protobuf import descriptor_pool, message_factory
 from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]
 from grpc import StatusCode
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_status import rpc_status
-from secure_cluster import SecureCluster, secure_cluster
 
 from dynamo.errors import Code, Failure
 from dynamo_client import AccessKey

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from grpc_examples import EXAMPLES, LANGUAGES, TIMEOUT_S, CallFailed, Example, build_example
+from drivers.grpc_examples import EXAMPLES, LANGUAGES, TIMEOUT_S, CallFailed, Example, build_example
 
 from dynamo.wire.certificates import CertificateDirectory
 from dynamo.wire.certificates.directory import CLUSTER_HOST

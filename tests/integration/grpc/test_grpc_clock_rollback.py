@@ -7,8 +7,8 @@ from typing import Any
 import grpc.aio
 import pytest
 import pytest_asyncio
-from disk_cluster import SESSION, WALL_MS, DiskCluster, done
-from in_memory_api import InMemoryApi
+from clusters.disk_cluster import SESSION, WALL_MS, DiskCluster, done
+from clusters.in_memory_api import InMemoryApi
 
 from dynamo.config import TableConfig, builtin
 from dynamo.records.operation_token import encode_operation

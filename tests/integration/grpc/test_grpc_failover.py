@@ -15,8 +15,7 @@ from uuid import uuid4
 
 import grpc
 import pytest
-from cluster_process import ClusterProcess
-from grpc_examples import (
+from drivers.grpc_examples import (
     EXAMPLES,
     LANGUAGES,
     ROOT,
@@ -26,6 +25,7 @@ from grpc_examples import (
     Sender,
     build_example,
 )
+from processes.cluster_process import ClusterProcess
 
 from dynamo.config import builtin
 from dynamo.messages.batch import ANSWERS_BYTES_MAX, BATCH_BYTES_MAX

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import grpc.aio
 import pytest
-from in_memory_api import InMemoryApi
+from clusters.in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, run, until
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, run, until
 
 from dynamo_client import sync
 from dynamo_protos import kv_pb2, kv_pb2_grpc, tables_pb2, tables_pb2_grpc

@@ -8,7 +8,7 @@ from typing import Any
 import grpc.aio
 import pytest
 import pytest_asyncio
-from in_memory_api import InMemoryApi
+from clusters.in_memory_api import InMemoryApi
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import Code, Failure

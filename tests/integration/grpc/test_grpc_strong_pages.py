@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from in_memory_api import InMemoryApi
+from clusters.in_memory_api import InMemoryApi
 
 from dynamo.config import builtin
 from dynamo_node.api.grpc.server import start_grpc

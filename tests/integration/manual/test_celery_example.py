@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import Program, until
+from processes.cluster_process import Program, until
 
 from dynamo_client import sync
 from dynamo_node import ThreadedCluster

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import Program, run, until
+from processes.cluster_process import Program, run, until
 from redis import Redis
 
 from dynamo.toolkit.process.ports import reserve_port

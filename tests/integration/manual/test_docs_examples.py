@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from cluster_process import Program, until
+from processes.cluster_process import Program, until
 
 from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node import ThreadedCluster

@@ -17,8 +17,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from cluster_process import CLIENT_COMMAND, SMALL_NODE, Program, free_port, pause, until
-from verified_load import wait_until_all_serve
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import CLIENT_COMMAND, SMALL_NODE, Program, free_port, pause, until
 
 from dynamo.config import builtin
 from dynamo.toolkit.process.ports import reserve_port

@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 from urllib.request import urlopen
 
-import cluster_process
 import pytest
-from browser import open_browser
-from cluster_process import SMALL_NODE, Program, free_port, pause, until
-from shop_gateway import RECIPIENT
-from storefront_tab import Tab
+from drivers.browser import open_browser
+from processes import cluster_process
+from processes.cluster_process import SMALL_NODE, Program, free_port, pause, until
+from shop.gateway import RECIPIENT
+from shop.storefront_tab import Tab
 from typer.testing import CliRunner
 
 from dynamo_bench.harness.cluster import free_base_port

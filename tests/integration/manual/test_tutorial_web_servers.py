@@ -10,8 +10,8 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from cluster_process import free_port
-from web_server import (
+from processes.cluster_process import free_port
+from processes.web_server import (
     LOG,
     TIMEOUT_S,
     fetch_many,

@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from cluster_process import (
+from processes.cluster_process import (
     DEADLINE_S,
     ENVIRONMENT,
     SMALL_NODE,

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import until
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import until
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
@@ -99,7 +99,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     site = Site(tmp_path)
     monkeypatch.setattr(OsFiles, "free_bytes", lambda at: site.find_free_bytes(Path(at._path).name))
     monkeypatch.setattr("dynamo.operations.load.space.RESPONSE_TIMEOUT_S", 15)
-    monkeypatch.setattr("doctor_checks.DEADLINE_S", 20)
+    monkeypatch.setattr("drivers.doctor_checks.DEADLINE_S", 20)
     return site
 
 

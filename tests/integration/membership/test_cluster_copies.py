@@ -13,10 +13,10 @@ from time import monotonic
 from typing import Any
 
 import pytest
-from backup_checks import dynamo, numbers, one_node
-from cluster_process import until
-from doctor_checks import Doctor
-from recovery_simulation import archiving
+from drivers.backup_checks import dynamo, numbers, one_node
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import until
+from scenarios.recovery_simulation import archiving
 
 from dynamo.config import builtin
 from dynamo.kernel.handshake import COPIES_MAX, Handshake, Linked, RolledBack

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import free_port, until
-from forwarder import Forwarder
+from fakes.forwarder import Forwarder
+from processes.cluster_process import free_port, until
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo_client import Database, connect

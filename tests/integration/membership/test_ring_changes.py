@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import (
+from processes.cluster_process import (
     CLIENT_COMMAND,
     SMALL_NODE,
     ClusterProcess,

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import ClusterProcess, pause
-from frames_client import FramesClient, get, put
-from scraping import metrics, until_metrics
+from drivers.frames_client import FramesClient, get, put
+from drivers.scraping import metrics, until_metrics
+from processes.cluster_process import ClusterProcess, pause
 
 from dynamo.messages.kv import (
     STATUS_REQUEST,

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from browser import open_browser
-from cluster_process import ClusterProcess, until
-from ddb_clients import build_key_schema, build_types, create_client
+from drivers.browser import open_browser
+from drivers.ddb_clients import build_key_schema, build_types, create_client
+from processes.cluster_process import ClusterProcess, until
 from selenium.common import WebDriverException
 from selenium.webdriver import ActionChains, Chrome
 from selenium.webdriver.common.by import By

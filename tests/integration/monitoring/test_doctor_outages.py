@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import until
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import until
 
 from dynamo.config import NodeLimits, builtin
 from dynamo_client import Unavailable, connect

@@ -11,8 +11,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_process import DEADLINE_S, ENVIRONMENT, SMALL_NODE, ClusterProcess, free_port, until
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import (
+    DEADLINE_S,
+    ENVIRONMENT,
+    SMALL_NODE,
+    ClusterProcess,
+    free_port,
+    until,
+)
 
 from dynamo.config import builtin
 from dynamo.toolkit.health import reports

@@ -6,8 +6,8 @@ from pathlib import Path
 import aiohttp
 import grpc.aio
 import pytest
-from cluster_process import DEADLINE_S, ClusterProcess, pause
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from processes.cluster_process import DEADLINE_S, ClusterProcess, pause
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

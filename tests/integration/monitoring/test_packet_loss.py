@@ -9,8 +9,8 @@ import sys
 from dataclasses import replace
 
 import pytest
-from cluster_process import ENVIRONMENT
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import ENVIRONMENT
 
 from dynamo.config import PRESETS, builtin
 from dynamo_node import LocalCluster

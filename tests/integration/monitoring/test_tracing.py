@@ -10,14 +10,14 @@ from pathlib import Path
 import grpc
 import pytest
 from aiohttp import web
-from cluster_process import NODE_COMMAND, Program, free_port, until
-from generous_timeouts import delay_failover
 from opentelemetry import trace
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
+from processes.cluster_process import NODE_COMMAND, Program, free_port, until
+from timing.generous_timeouts import delay_failover
 
 from dynamo.config import PRESETS, builtin
 from dynamo.messages.kv import GET, REPLICA_PUT, STATUS_REQUEST

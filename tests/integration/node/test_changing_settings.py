@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 import structlog
-from cluster_process import pause, until
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from processes.cluster_process import pause, until
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 

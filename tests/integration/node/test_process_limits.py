@@ -10,9 +10,9 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cluster_process import SMALL_NODE, ClusterProcess, Program, free_port, until
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from processes.cluster_process import SMALL_NODE, ClusterProcess, Program, free_port, until
 
 from dynamo.config import PRESETS, builtin
 from dynamo.storage.memory.engine import MemoryEngine

@@ -7,10 +7,10 @@ from pathlib import Path
 from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM
 
 import pytest
-from cluster_process import ClusterProcess, until
-from gateway_process import GatewayProcess
-from linux_calls import pidfd_open, pidfd_send_signal
-from worker_cluster import WorkerCluster
+from processes.cluster_process import ClusterProcess, until
+from processes.gateway_process import GatewayProcess
+from processes.worker_cluster import WorkerCluster
+from programs.linux_calls import pidfd_open, pidfd_send_signal
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster_process import NODE_COMMAND, ClusterProcess, Program, free_port, run, until
-from verified_load import wait_until_all_serve
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import NODE_COMMAND, ClusterProcess, Program, free_port, run, until
 
 from dynamo.config import builtin
 from dynamo_client import Database, connect

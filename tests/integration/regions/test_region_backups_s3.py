@@ -3,11 +3,11 @@
 import os
 from pathlib import Path
 
-import cluster_process
 import pytest
-from backup_checks import content, dynamo, numbers
-from cluster_process import CLIENT_COMMAND, Program, until
-from fake_s3 import fake_s3
+from drivers.backup_checks import content, dynamo, numbers
+from fakes.s3 import fake_s3
+from processes import cluster_process
+from processes.cluster_process import CLIENT_COMMAND, Program, until
 
 from dynamo_client import backups, connect
 from dynamo_node import LocalCluster

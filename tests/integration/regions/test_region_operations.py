@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_process import SMALL_NODE, Program, free_port, until
+from processes.cluster_process import SMALL_NODE, Program, free_port, until
 
 from dynamo.config import builtin
 from dynamo_client import connect

@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 import pytest
-from cluster_process import DEADLINE_S, ClusterProcess, pause, run
+from processes.cluster_process import DEADLINE_S, ClusterProcess, pause, run
 
 from dynamo_client import AccessDenied, Tls, connect
 

@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run, until
-from scraping import metrics
-from verified_load import wait_until_all_serve
+from drivers.scraping import metrics
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, Program, run, until
 
 from dynamo_client import Database, connect
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
-from verified_load import wait_until_all_serve
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
 
 from dynamo_client import Database, Unavailable, connect
 

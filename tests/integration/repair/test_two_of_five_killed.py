@@ -5,10 +5,10 @@ from pathlib import Path
 from time import monotonic
 
 import pytest
-from cluster_process import ClusterProcess, pause, until
-from frames_client import CART, FramesClient
-from scraping import metrics
-from verified_load import VerifiedLoad, wait_until_all_serve
+from drivers.frames_client import CART, FramesClient
+from drivers.scraping import metrics
+from drivers.verified_load import VerifiedLoad, wait_until_all_serve
+from processes.cluster_process import ClusterProcess, pause, until
 
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
 from dynamo.model.keys import item_key

@@ -12,8 +12,8 @@ from typing import Any
 import aiohttp
 import pytest
 import structlog
-from cluster_process import pause
-from secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
+from clusters.secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
+from processes.cluster_process import pause
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 

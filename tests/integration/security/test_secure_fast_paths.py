@@ -5,7 +5,7 @@ import sys
 import threading
 
 import pytest
-from secure_cluster import TIMEOUT_MS, secure_cluster
+from clusters.secure_cluster import TIMEOUT_MS, secure_cluster
 
 from dynamo_client import Codec, Item, PermissionDenied, sync
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import grpc
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
-from secure_cluster import secure_cluster
+from clusters.secure_cluster import secure_cluster
+from drivers.verified_load import VerifiedLoad
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, Program, until
 from structlog.testing import capture_logs
-from verified_load import VerifiedLoad
 
 from dynamo.config import SecurityConfig, TlsConfig, builtin
 from dynamo.messages.kv import GET

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from browser import open_browser
+from drivers.browser import open_browser
 from selenium.webdriver import Chrome
-from storefront_tab import Tab
+from shop.storefront_tab import Tab
 
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_protos.shop import provider_pb2, provider_pb2_grpc

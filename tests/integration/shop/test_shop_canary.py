@@ -10,9 +10,9 @@ from urllib.request import urlopen
 import grpc
 import grpc.aio
 import pytest
-from shop_canary import CANARY, forms
-from shop_payment_stack import PaymentStack, card_of, intent
-from small_node import small
+from programs.small_node import small
+from shop.canary import CANARY, forms
+from shop.payment_stack import PaymentStack, card_of, intent
 from structlog.testing import capture_logs
 
 from dynamo_client import connect

@@ -6,7 +6,7 @@ from typing import Any
 
 import httpx
 import pytest
-from shop_catalog import eventually
+from shop.catalog import eventually
 from typer.testing import CliRunner, Result
 
 from dynamo_bench.shop.process import ShopProcess

@@ -12,8 +12,8 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from cluster_process import DEADLINE_S, ClusterProcess, Program, pause, until
 from grpc_health.v1 import health_pb2, health_pb2_grpc
+from processes.cluster_process import DEADLINE_S, ClusterProcess, Program, pause, until
 
 from dynamo_client import backups, connect
 from dynamo_protos.shop import (

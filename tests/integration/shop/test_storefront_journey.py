@@ -7,13 +7,13 @@ from pathlib import Path
 
 import httpx
 import pytest
-from browser import open_browser
+from drivers.browser import open_browser
 from selenium.webdriver import Chrome, Keys
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import Select
-from shop_pages import draw_png
-from storefront_tab import WAIT_S, Tab
-from stripe_stand_in import (
+from shop.pages import draw_png
+from shop.storefront_tab import WAIT_S, Tab
+from shop.stripe_stand_in import (
     CHALLENGED,
     GOOD,
     REFUSED_ON_ENTRY,

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from cluster_process import SMALL_NODE, ClusterProcess, Program, run, until
-from frames_client import FramesClient, get, packed, put
-from scraping import until_metrics
-from verified_load import wait_until_all_serve
+from drivers.frames_client import FramesClient, get, packed, put
+from drivers.scraping import until_metrics
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import SMALL_NODE, ClusterProcess, Program, run, until
 
 from dynamo.messages.kv import STATUS_REQUEST, PutResponse, StatusRequest
 from dynamo.storage.table.checkpoint import read_position

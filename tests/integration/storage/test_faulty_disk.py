@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess, Program, pause, until
-from frames_client import FramesClient, get, packed, put
-from verified_load import wait_until_all_serve
+from drivers.frames_client import FramesClient, get, packed, put
+from drivers.verified_load import wait_until_all_serve
+from processes.cluster_process import ClusterProcess, Program, pause, until
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed, PutResponse
@@ -19,7 +19,7 @@ from dynamo_client import Database, QuorumNotReached, Unavailable, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-SICK_NODE = Path(__file__).parents[2] / "support" / "sick_node.py"
+SICK_NODE = Path(__file__).parents[2] / "support" / "programs" / "sick_node.py"
 KEYS = 60
 LARGE = "x" * 200_000
 

@@ -5,8 +5,8 @@ import time
 from pathlib import Path
 
 import pytest
-from cluster_process import until
-from recovery_cluster import SKEW_MS, TIMEOUT_MS, Cluster, run_command, use_small_segments
+from clusters.recovery_cluster import SKEW_MS, TIMEOUT_MS, Cluster, run_command, use_small_segments
+from processes.cluster_process import until
 
 from dynamo.storage import OsFiles
 from dynamo.storage.offline import verify_store

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
-from cluster_process import until
-from ddb_clients import create_client, create_table, wire
-from recovery_cluster import TIMEOUT_MS, Cluster, run_command, use_small_segments
+from clusters.recovery_cluster import TIMEOUT_MS, Cluster, run_command, use_small_segments
+from drivers.ddb_clients import create_client, create_table, wire
+from processes.cluster_process import until
 
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.keys import is_register_key, item_of_register, parse_item_key

@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo.config import builtin
 from dynamo.model.keys import REGISTERS

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from cluster_process import ClusterProcess
+from processes.cluster_process import ClusterProcess
 
 from dynamo.model.types import TableId
 from dynamo.ring import partition_of, token_of

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from generous_timeouts import TIMEOUT_MS, TIMING
+from timing.generous_timeouts import TIMEOUT_MS, TIMING
 
 from dynamo.config import builtin
 from dynamo_client import (

@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
-from cluster_process import CLIENT_COMMAND, ClusterProcess, pause, run
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, pause, run
 
 from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo_client import Database, connect

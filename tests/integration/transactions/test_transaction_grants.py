@@ -1,7 +1,7 @@
 """Transactional tables for users who are not admins."""
 
 import pytest
-from secure_cluster import secure_cluster
+from clusters.secure_cluster import secure_cluster
 
 from dynamo_client import Action, Index, PermissionDenied
 

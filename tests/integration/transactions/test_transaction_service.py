@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
+from clusters.secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
 from typer.testing import CliRunner
 
 from dynamo.transactions.dynamodb.definition import TableDefinition

@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from backup_checks import flip_bit
-from simulated_loop import AS_OVER_TCP, Simulation
+from drivers.backup_checks import flip_bit
+from simulator.simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.messages.snapshot import SnapshotHashes
 from dynamo.model.keys import table_of_key

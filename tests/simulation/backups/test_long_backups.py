@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import simulated_loop
-from recovery_simulation import restore_cart
-from simulated_loop import ClientProcess, Simulation
+from scenarios.recovery_simulation import restore_cart
+from simulator import simulated_loop
+from simulator.simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import Timing
 from dynamo.repair.backup.snapshot import IDLE_MS

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from backup_checks import find_files
-from recovery_simulation import CALM, archiving, list_ids, restore_cart, simulate
-from simulated_loop import Simulation
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from drivers.backup_checks import find_files
+from scenarios.recovery_simulation import CALM, archiving, list_ids, restore_cart, simulate
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 from typer.testing import CliRunner
 
 from dynamo.encryption.errors import KeyUnavailable

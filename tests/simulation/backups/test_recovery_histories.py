@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from recovery_simulation import CALM, FLAT, REGIONS, Plan, run_seed
+from scenarios.recovery_simulation import CALM, FLAT, REGIONS, Plan, run_seed
 
 from dynamo.repair.backup.archive import ArchiveService
 from dynamo_client.backups.continuous import replay

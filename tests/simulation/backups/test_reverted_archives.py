@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from recovery_simulation import archiving, list_ids, restore_cart, simulate
-from simulated_loop import Simulation
+from scenarios.recovery_simulation import archiving, list_ids, restore_cart, simulate
+from simulator.simulated_loop import Simulation
 
 from dynamo_client import Database, backups
 from dynamo_client.backups.continuous.node_logs import NodeLogs, name_archive

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from simulated_loop import Simulation
+from simulator.simulated_loop import Simulation
 
 from dynamo.limits import Limits
 from dynamo.testing.runner.scenario import ScenarioConfig

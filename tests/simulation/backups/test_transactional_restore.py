@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from memory_registers import read_whole_log
-from simulated_loop import Simulation
+from fakes.memory_registers import read_whole_log
+from simulator.simulated_loop import Simulation
 
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.transactions.engine import edits

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_advice import Measurement, Topology, ask_tune
-from stale_reads import CATALOG
+from simulator.simulated_advice import Measurement, Topology, ask_tune
+from simulator.stale_reads import CATALOG
 
 from dynamo.config import TableConfig
 from dynamo.ring.joint import Rings

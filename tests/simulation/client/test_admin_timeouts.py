@@ -6,9 +6,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from request_simulation.node_api import Services
-from simulated_loop import Simulation
-from transaction_simulation.service import Administrator
+from scenarios.request_simulation.node_api import Services
+from scenarios.transaction_simulation.service import Administrator
+from simulator.simulated_loop import Simulation
 
 from dynamo.errors import Code, Failure
 from dynamo.membership.reconfiguration import manager

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any
 
 import pytest
-from simulated_loop import AS_OVER_TCP, CLIENT, ClientProcess, Simulation
+from simulator.simulated_loop import AS_OVER_TCP, CLIENT, ClientProcess, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

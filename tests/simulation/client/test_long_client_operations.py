@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import simulated_loop
-from simulated_loop import Simulation
+from simulator import simulated_loop
+from simulator.simulated_loop import Simulation
 
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.messages.snapshot import DIGESTS_REQUEST, PUT_RESTORED

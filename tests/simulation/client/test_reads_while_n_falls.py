@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from simulated_loop import CLIENT, ClientProcess, Simulation
+from simulator.simulated_loop import CLIENT, ClientProcess, Simulation
 
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import Database, Unavailable, connect

@@ -1,12 +1,12 @@
 """The real client, `ApiService` and `NodeStore` keep the guarantees under faults."""
 
 import pytest
-from cluster_simulation.seeds import Family, Setup, draw_setup, run_setup
-from older_protocols import Releases
-from request_simulation.callers import CLIENT
-from request_simulation.history import Item, Kind, Outcome
-from request_simulation.scenario import CLUSTER, Plan
-from request_simulation.workload import CONCURRENT, PATHS
+from scenarios.cluster_simulation.seeds import Family, Setup, draw_setup, run_setup
+from scenarios.request_simulation.callers import CLIENT
+from scenarios.request_simulation.history import Item, Kind, Outcome
+from scenarios.request_simulation.scenario import CLUSTER, Plan
+from scenarios.request_simulation.workload import CONCURRENT, PATHS
+from simulator.older_protocols import Releases
 
 from dynamo.operations.retries import Attempts
 from dynamo.testing.cluster.store import Violation

@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from simulated_loop import AS_OVER_TCP, Simulation
+from simulator.simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

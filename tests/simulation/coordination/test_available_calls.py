@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import get_args
 
 import pytest
-from availability_simulation.calls import KINDS, STORED_KEYS, build_calls, store_items
-from availability_simulation.rule import (
+from mutations.availability import MUTATIONS
+from mutations.mutation import apply_mutation
+from scenarios.availability_simulation.calls import KINDS, STORED_KEYS, build_calls, store_items
+from scenarios.availability_simulation.rule import (
     EXCEPTIONS,
     HEALTHY_SHARE,
     Checker,
@@ -16,9 +18,11 @@ from availability_simulation.rule import (
     Fault,
     Unavailability,
 )
-from availability_simulation.scenario import AvailabilityScenario, build_simulation, draw_plan
-from mutations.availability import MUTATIONS
-from mutations.mutation import apply_mutation
+from scenarios.availability_simulation.scenario import (
+    AvailabilityScenario,
+    build_simulation,
+    draw_plan,
+)
 
 import dynamo_client
 from dynamo.errors import Code, Failure

@@ -5,7 +5,7 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
+from simulator.simulated_loop import Simulation
 
 from dynamo.config import TableConfig
 from dynamo.limits import Timing

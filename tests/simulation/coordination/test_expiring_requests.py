@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from simulated_loop import CLIENT, Simulation
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.messages.security import POLICY_COMMAND
 from dynamo.protocol import PROTOCOL_15, PROTOCOL_16

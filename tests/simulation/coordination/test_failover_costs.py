@@ -7,7 +7,7 @@ from math import inf
 from typing import Any
 
 import pytest
-from simulated_loop import CLIENT, Simulation
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.coordination.writes import record_builder

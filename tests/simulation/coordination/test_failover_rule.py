@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from simulated_loop import CLIENT, Simulation
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.limits import Timing

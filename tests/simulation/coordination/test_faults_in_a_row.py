@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from availability_simulation.calls import ask_outcome
-from availability_simulation.scenario import build_simulation, draw_plan
-from simulated_loop import Simulation
+from scenarios.availability_simulation.calls import ask_outcome
+from scenarios.availability_simulation.scenario import build_simulation, draw_plan
+from simulator.simulated_loop import Simulation
 
 from dynamo.messages.security import POLICY_COMMAND
 from dynamo.testing.cluster.node import Process

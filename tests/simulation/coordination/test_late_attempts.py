@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from late_attempts import backups, items, members, settings, tables
-from late_attempts.names import list_requests
-from late_attempts.schedule import Case, find_changes
+from scenarios.late_attempts import backups, items, members, settings, tables
+from scenarios.late_attempts.names import list_requests
+from scenarios.late_attempts.schedule import Case, find_changes
 
 from dynamo.coordination import deadlines
 from dynamo_client._requests import admin, single

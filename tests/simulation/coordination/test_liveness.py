@@ -3,9 +3,9 @@
 from itertools import product
 
 import pytest
-from liveness import ABSENT_NEWCOMERS, CHANGES, FAULTS, RING_CHANGES, SHAPES, Run
 from mutations.liveness import MUTATIONS
 from mutations.mutation import apply_mutation
+from scenarios.liveness import ABSENT_NEWCOMERS, CHANGES, FAULTS, RING_CHANGES, SHAPES, Run
 
 pytestmark = pytest.mark.slow
 

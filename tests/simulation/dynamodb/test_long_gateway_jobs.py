@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure
 from dynamo_client import Record

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import count, permutations
 
 import pytest
-from simulated_loop import CLIENT, Simulation
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.coordination.writes import documents, lease, record_builder

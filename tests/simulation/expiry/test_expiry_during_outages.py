@@ -10,10 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from region_repair import build_shape
-from simulated_loop import Simulation
-from simulated_regions import RegionSimulation
-from transaction_simulation.upkeep import run_upkeep
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.region_repair import build_shape
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -4,15 +4,22 @@ import asyncio
 from collections import Counter
 
 import pytest
-from cluster_simulation.seeds import Family, Setup, run_setup
 from mutations.request_rules import expect_detection
-from older_protocols import Releases
-from request_simulation.edits import UNIT_S
-from request_simulation.retirements import LONG, SHORT, TABLES, count_units_left, open_table, write
-from request_simulation.scenario import CLUSTER, Plan
-from request_simulation.workload import PATHS
-from simulated_loop import Simulation
-from simulated_regions import STOCK, RegionSimulation
+from scenarios.cluster_simulation.seeds import Family, Setup, run_setup
+from scenarios.request_simulation.edits import UNIT_S
+from scenarios.request_simulation.retirements import (
+    LONG,
+    SHORT,
+    TABLES,
+    count_units_left,
+    open_table,
+    write,
+)
+from scenarios.request_simulation.scenario import CLUSTER, Plan
+from scenarios.request_simulation.workload import PATHS
+from simulator.older_protocols import Releases
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import STOCK, RegionSimulation
 
 from dynamo.messages.strong import STRONG_RESPONSE, STRONG_TOUCH, StrongTouch
 from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from recovery_simulation import CALM
-from simulated_loop import Simulation
+from scenarios.recovery_simulation import CALM
+from simulator.simulated_loop import Simulation
 
 from dynamo.testing.runner.scenario import TIMING, Scenario, ScenarioConfig
 from dynamo.testing.workloads.ttl import TTL_SKEW_MS

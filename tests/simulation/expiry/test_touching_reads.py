@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 from mutations.mutation import Mutation, apply_mutation
 from mutations.ttl import TOUCHING_READS
-from older_protocols import Releases
-from request_simulation.scenario import CLUSTER
-from simulated_loop import Simulation
-from simulated_regions import RegionSimulation
+from scenarios.request_simulation.scenario import CLUSTER
+from simulator.older_protocols import Releases
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import RegionSimulation
 
 from dynamo.coordination.writes import touch
 from dynamo.strong import register

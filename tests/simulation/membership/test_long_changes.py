@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2, N4, N5, MembershipCluster
+from clusters.membership_cluster import N1, N2, N4, N5, MembershipCluster
 
 from dynamo.config import NodeConfig
 from dynamo.messages.kv import PUT_RESPONSE, ReplicaPage, ReplicaScan

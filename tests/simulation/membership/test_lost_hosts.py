@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from simulated_loop import CLIENT, Simulation
+from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration.losses import describe_losses, find_losses

@@ -1,8 +1,8 @@
 """Random membership commands keep the properties of `operator_simulation`."""
 
 import pytest
-from operator_simulation.properties import DISCARDED, NOT_REPAIRED, RECOPIED, UNANNOUNCED
-from operator_simulation.scenario import OperatorScenario
+from scenarios.operator_simulation.properties import DISCARDED, NOT_REPAIRED, RECOPIED, UNANNOUNCED
+from scenarios.operator_simulation.scenario import OperatorScenario
 
 from dynamo.membership.reconfiguration import forcing
 from dynamo.repair.handoff.transfers import Transfers

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from simulated_loop import CLIENT, Simulation
-from stale_reads import (
+from simulator.simulated_loop import CLIENT, Simulation
+from simulator.stale_reads import (
     CATALOG,
     KEYS,
     Fault,

@@ -6,9 +6,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from recovery_simulation import CALM, archiving, list_ids, simulate
-from simulated_loop import Simulation
-from transaction_simulation.upkeep import run_upkeep
+from scenarios.recovery_simulation import CALM, archiving, list_ids, simulate
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_loop import Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.keys import partition_of_key

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo_client import Database, InvalidRequest, OutcomeUnknown, Unavailable, Write, connect
 from dynamo_client._cluster.failover import HOLD_MS_MIN

@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from distant_regions import DistantRegions
+from simulator.distant_regions import DistantRegions
 
 from dynamo.messages.strong import STRONG_PREPARE, StrongPrepare
 from dynamo.strong import proposers

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from region_loss import EVEN, lose, settle, wait_until_unlinked
-from rewind_simulation import insist
-from simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulation
+from scenarios.rewind_simulation import insist
+from simulator.region_loss import EVEN, lose, settle, wait_until_unlinked
+from simulator.simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from distant_regions import DistantRegions
-from simulated_regions import STOCK
+from simulator.distant_regions import DistantRegions
+from simulator.simulated_regions import STOCK
 
 from dynamo.model.keys import register_key
 from dynamo_client import Database

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from distant_regions import DistantRegions
+from simulator.distant_regions import DistantRegions
 
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.strong.routing import HomeRouter

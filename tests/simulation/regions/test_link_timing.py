@@ -1,7 +1,7 @@
 """Timeouts follow the distance between regions, with nothing to configure."""
 
 import pytest
-from distant_regions import DistantRegions
+from simulator.distant_regions import DistantRegions
 
 from dynamo_client import Database
 

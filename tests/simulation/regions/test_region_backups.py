@@ -8,8 +8,8 @@ from shutil import copytree
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
-from simulated_regions import CARDS, CART, MAJORITY, THREE_REGIONS, RegionSimulation
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import CARDS, CART, MAJORITY, THREE_REGIONS, RegionSimulation
 from typer.testing import CliRunner
 
 from dynamo.messages.snapshot import SnapshotPage

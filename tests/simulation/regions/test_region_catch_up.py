@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import count, cycle
 
 import pytest
-from region_repair import (
+from simulator.region_repair import (
     ROUND_MS,
     WanTap,
     build_shape,
@@ -13,7 +13,7 @@ from region_repair import (
     restart_region,
     writing,
 )
-from simulated_regions import SESSION, RegionSimulation
+from simulator.simulated_regions import SESSION, RegionSimulation
 
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo_client import Database

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from simulated_regions import SESSION, STOCK, THREE_REGIONS, RegionSimulation
+from simulator.simulated_regions import SESSION, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo_client import Database
 

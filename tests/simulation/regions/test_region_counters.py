@@ -6,7 +6,7 @@ See design/regions.md#counters.
 import asyncio
 
 import pytest
-from simulated_shipping import DOCUMENT, ShippingSimulation
+from simulator.simulated_shipping import DOCUMENT, ShippingSimulation
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes import counters, documents

@@ -1,8 +1,8 @@
 """Evicting a lost region: nothing decided is lost, and the evicted nodes stay out."""
 
 import pytest
-from region_loss import EVEN, lose, settle, wait_until_unlinked
-from simulated_regions import ALARM, CARDS, CART, STOCK, THREE_REGIONS, RegionSimulation
+from simulator.region_loss import EVEN, lose, settle, wait_until_unlinked
+from simulator.simulated_regions import ALARM, CARDS, CART, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration import eviction

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import count, cycle, islice
 
 import pytest
-from region_repair import (
+from simulator.region_repair import (
     ROUND_MS,
     build_shape,
     get_kernel,
@@ -12,7 +12,7 @@ from region_repair import (
     restart_region,
     writing,
 )
-from simulated_regions import CARDS, CART, SESSION, STOCK, RegionSimulation
+from simulator.simulated_regions import CARDS, CART, SESSION, STOCK, RegionSimulation
 
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.records.codec import decode_record

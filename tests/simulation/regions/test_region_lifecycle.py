@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
-from simulated_regions import CART, THREE_REGIONS, RegionSimulation
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import CART, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.errors import Unavailable

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from region_repair import build_shape, restart_region
-from simulated_regions import ALARM, MAJORITY, THREE_REGIONS, RegionSimulation
+from simulator.region_repair import build_shape, restart_region
+from simulator.simulated_regions import ALARM, MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
+from simulator.simulated_regions import CART, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.messages.membership import CONFIRM_EPOCH, EPOCH_CONFIRMED

@@ -1,7 +1,7 @@
 """Local and global quorums, and epochs, while a region is away."""
 
 import pytest
-from simulated_regions import CARDS, CART, RegionSimulation
+from simulator.simulated_regions import CARDS, CART, RegionSimulation
 
 from dynamo_client import Database, Unavailable
 

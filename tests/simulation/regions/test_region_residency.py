@@ -3,8 +3,15 @@
 from dataclasses import replace
 
 import pytest
-from region_repair import ROUND_MS, WanTap, build_shape, get_kernel, put_all, restart_region
-from simulated_regions import ALARM, CARDS, DOCUMENT, SESSION, STOCK, RegionSimulation
+from simulator.region_repair import (
+    ROUND_MS,
+    WanTap,
+    build_shape,
+    get_kernel,
+    put_all,
+    restart_region,
+)
+from simulator.simulated_regions import ALARM, CARDS, DOCUMENT, SESSION, STOCK, RegionSimulation
 
 from dynamo.component import AllAgree
 from dynamo.config import TableConfig

@@ -1,7 +1,7 @@
 """Outcome lookups, and repeats of a write that reach a second region."""
 
 import pytest
-from simulated_regions import DOCUMENT, SESSION, RegionSimulation
+from simulator.simulated_regions import DOCUMENT, SESSION, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.crdt.entries import Entry, Kind, encode_change

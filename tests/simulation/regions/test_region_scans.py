@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from simulated_regions import ALARM, MAJORITY, STOCK, THREE_REGIONS, RegionSimulation
-from transaction_simulation.upkeep import run_upkeep
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_regions import ALARM, MAJORITY, STOCK, THREE_REGIONS, RegionSimulation
 
 from dynamo.replica.range_reader import RangeReader
 from dynamo_client import Database, Index, Unavailable

@@ -5,7 +5,7 @@ from zlib import crc32
 
 import msgpack
 import pytest
-from simulated_regions import RegionSimulation
+from simulator.simulated_regions import RegionSimulation
 
 from dynamo.records import sessions
 from dynamo.records.session_regions import RegionVisits

@@ -4,8 +4,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from simulated_regions import CART, THREE_REGIONS, RegionSimulation
-from simulated_shipping import WITH_FALLBACKS, ShippingSimulation
+from simulator.simulated_regions import CART, THREE_REGIONS, RegionSimulation
+from simulator.simulated_shipping import WITH_FALLBACKS, ShippingSimulation
 
 from dynamo.model.watermarks import Watermarks
 from dynamo.repair.handoff.delivery import HintDelivery

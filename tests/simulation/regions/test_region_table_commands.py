@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from simulated_regions import ALARM, CART, MAJORITY, THREE_REGIONS, RegionSimulation
+from simulator.simulated_regions import ALARM, CART, MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo_client import Database, InvalidRequest, Unavailable
 from dynamo_client.cli import member_change, table_move

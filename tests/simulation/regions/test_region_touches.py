@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from region_repair import build_shape
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from simulator.region_repair import build_shape
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.messages.ttl import TOUCH, Touch

@@ -7,9 +7,9 @@ from functools import partial
 
 import msgpack
 import pytest
-from simulated_regions import CART, MAJORITY, THREE_REGIONS, RegionSimulation
-from transaction_simulation.scenario import draw_regional_plan, run_seed
-from transaction_simulation.upkeep import run_upkeep
+from scenarios.transaction_simulation.scenario import draw_regional_plan, run_seed
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_regions import CART, MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo.errors import Unavailable
 from dynamo.membership.reconfiguration.change import RingChange

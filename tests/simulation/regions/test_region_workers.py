@@ -1,7 +1,7 @@
 """Regions whose nodes have several workers."""
 
 import pytest
-from simulated_shipping import CART, TWO_REGIONS, ShippingSimulation
+from simulator.simulated_shipping import CART, TWO_REGIONS, ShippingSimulation
 
 from dynamo.model.workers import node_of
 from dynamo_client import Database

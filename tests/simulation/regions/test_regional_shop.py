@@ -1,10 +1,10 @@
 """The shop on three regions that are 80 ms apart."""
 
 import pytest
-from shop_gateway import ADDRESS, CARD, PASSWORD
-from shop_pages import Shopper
-from shop_regions import SHAPE, STORED, open_all_tables, shop_in
-from simulated_regions import RegionSimulation
+from shop.gateway import ADDRESS, CARD, PASSWORD
+from shop.pages import Shopper
+from shop.regions import SHAPE, STORED, open_all_tables, shop_in
+from simulator.simulated_regions import RegionSimulation
 
 from dynamo_client import InvalidRequest
 from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from simulated_regions import ALARM, CARDS, CART, STOCK, RegionSimulation
+from simulator.simulated_regions import ALARM, CARDS, CART, STOCK, RegionSimulation
 
 from dynamo.errors import Code
 from dynamo.kernel.released_clients import ReleasedClients

@@ -4,9 +4,9 @@ import asyncio
 from itertools import permutations
 
 import pytest
-from region_loss import EVEN, settle, wait_until_unlinked
-from simulated_loop import CLIENT, Simulation
-from simulated_regions import THREE_REGIONS, RegionSimulation
+from simulator.region_loss import EVEN, settle, wait_until_unlinked
+from simulator.simulated_loop import CLIENT, Simulation
+from simulator.simulated_regions import THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -4,7 +4,7 @@ import asyncio
 import os
 
 import pytest
-from simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulation
+from simulator.simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulation
 
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.limits import SHIPMENT_LINGER_MS, TICK_MS

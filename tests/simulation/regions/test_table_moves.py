@@ -1,7 +1,7 @@
 """Tables that move between regions, while nodes and regions fail."""
 
 import pytest
-from simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulation
+from simulator.simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulation
 
 from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration import change

@@ -4,7 +4,13 @@ from dataclasses import replace
 from itertools import product
 
 import pytest
-from simulated_shipping import CART, DOCUMENT, TWO_REGIONS, WITH_FALLBACKS, ShippingSimulation
+from simulator.simulated_shipping import (
+    CART,
+    DOCUMENT,
+    TWO_REGIONS,
+    WITH_FALLBACKS,
+    ShippingSimulation,
+)
 
 from dynamo.kernel.shipping import Shipping
 from dynamo.regions.outbox import Backlog

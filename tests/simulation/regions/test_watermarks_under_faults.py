@@ -9,7 +9,7 @@ from itertools import count
 from random import Random
 
 import pytest
-from simulated_shipping import BOTH, CART, TWO_REGIONS, ShippingSimulation
+from simulator.simulated_shipping import BOTH, CART, TWO_REGIONS, ShippingSimulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -4,10 +4,10 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from records import item
-from simulated_loop import CLIENT, Simulation
-from simulated_regions import RegionSimulation
-from stale_reads import (
+from samples.records import item
+from simulator.simulated_loop import CLIENT, Simulation
+from simulator.simulated_regions import RegionSimulation
+from simulator.stale_reads import (
     CATALOG,
     KEYS,
     Fault,

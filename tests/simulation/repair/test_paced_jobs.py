@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import count
 
 import pytest
-from simulated_loop import Simulation
+from simulator.simulated_loop import Simulation
 
 from dynamo.config import TableConfig
 from dynamo.kernel import pages

@@ -3,7 +3,7 @@
 from itertools import combinations, permutations
 
 import pytest
-from guarded_cluster import N1, N2, N3, GuardedCluster, login, make_key
+from clusters.guarded_cluster import N1, N2, N3, GuardedCluster, login, make_key
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -4,12 +4,12 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_bank import Bank
-from shop_journeys import CAP, JourneyScenario
-from shop_scenario import ORDER_PATH, RELEASED_PATH, STOCK, ShopScenario, purchase
-from shop_seeds import seeds
+from shop.bank import Bank
+from shop.journeys import CAP, JourneyScenario
+from shop.scenario import ORDER_PATH, RELEASED_PATH, STOCK, ShopScenario, purchase
+from shop.seeds import seeds
 from structlog.testing import capture_logs
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2
 

@@ -8,9 +8,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_seeds import seeds
-from shop_store import Fault, MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.seeds import seeds
+from shop.store import Fault, MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_shop.domain.errors import FailedPrecondition, ShopError

@@ -6,10 +6,10 @@ from functools import partial
 
 import httpx
 import pytest
-from shop_gateway import PASSWORD
-from shop_pages import Shopper, draw_png, enter_quantities
-from shop_regions import SHAPE, shop_on
-from simulated_loop import ClientProcess, Simulation
+from shop.gateway import PASSWORD
+from shop.pages import Shopper, draw_png, enter_quantities
+from shop.regions import SHAPE, shop_on
+from simulator.simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.limits import Timing

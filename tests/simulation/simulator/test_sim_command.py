@@ -6,10 +6,10 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from cluster_simulation import __main__ as command
-from cluster_simulation.exercised import COLD_READS, REQUIRED
-from cluster_simulation.seeds import Result
-from cluster_simulation.summary import FULL_RUN_SEEDS
+from scenarios.cluster_simulation import __main__ as command
+from scenarios.cluster_simulation.exercised import COLD_READS, REQUIRED
+from scenarios.cluster_simulation.seeds import Result
+from scenarios.cluster_simulation.summary import FULL_RUN_SEEDS
 from typer.testing import CliRunner
 
 FAILING_SEED = 9002
@@ -71,8 +71,8 @@ def test_an_option_that_cannot_apply_is_refused(arguments: str, counts: Counter[
 @pytest.mark.integration
 def test_a_seed_repeats_in_another_process() -> None:
     def run(hash_seed: str) -> list[str]:
-        env = {"PYTHONPATH": str(Path(command.__file__).parents[1]), "PYTHONHASHSEED": hash_seed}
-        arguments = [sys.executable, "-m", "cluster_simulation", "--seed", "3"]
+        env = {"PYTHONPATH": str(Path(command.__file__).parents[2]), "PYTHONHASHSEED": hash_seed}
+        arguments = [sys.executable, "-m", "scenarios.cluster_simulation", "--seed", "3"]
         lines = subprocess.check_output(arguments, env=env, text=True).splitlines()
         return [line for line in lines if " min, " not in line]
 

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
-from transaction_simulation.upkeep import run_upkeep
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_loop import Simulation
 
 from dynamo.config import Limits, TableConfig
 from dynamo.model.types import TableId

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
-from simulated_loop import ClientProcess, Simulation
+from simulator.simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from mutations.request_rules import expect_detection
-from simulated_loop import AS_OVER_TCP, Simulation
+from simulator.simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId

@@ -5,13 +5,13 @@ from collections import Counter
 from contextlib import suppress
 
 import pytest
-from cluster_simulation.seeds import Family, Setup, run_setup
 from mutations.request_rules import expect_detection
-from older_protocols import Releases
-from request_simulation.scenario import CLUSTER, Plan
-from request_simulation.workload import PATHS
-from simulated_loop import Simulation
-from simulated_regions import STOCK, RegionSimulation
+from scenarios.cluster_simulation.seeds import Family, Setup, run_setup
+from scenarios.request_simulation.scenario import CLUSTER, Plan
+from scenarios.request_simulation.workload import PATHS
+from simulator.older_protocols import Releases
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import STOCK, RegionSimulation
 
 from dynamo.messages.strong import STRONG_INCREMENT, STRONG_RESPONSE, Increment, StrongIncrement
 from dynamo.operations.overload import is_disk_full

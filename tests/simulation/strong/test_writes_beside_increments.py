@@ -4,9 +4,9 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from request_simulation.scenario import CLUSTER
-from simulated_loop import Simulation
-from simulated_regions import RegionSimulation
+from scenarios.request_simulation.scenario import CLUSTER
+from simulator.simulated_loop import Simulation
+from simulator.simulated_regions import RegionSimulation
 
 from dynamo.strong import increment_pauses
 from dynamo.strong.increment_pauses import PAUSE_MS

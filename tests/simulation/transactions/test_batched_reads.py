@@ -10,8 +10,8 @@ from operator import itemgetter
 from typing import Any
 
 import pytest
-from ddb_clients import build_key_schema, build_types, wire
-from simulated_loop import AS_OVER_TCP, Simulation
+from drivers.ddb_clients import build_key_schema, build_types, wire
+from simulator.simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import (

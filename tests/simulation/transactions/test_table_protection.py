@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import pytest
-from simulated_loop import Simulation
+from simulator.simulated_loop import Simulation
 
 from dynamo.kernel import table_protection
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig

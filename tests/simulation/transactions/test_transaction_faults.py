@@ -6,8 +6,8 @@ from itertools import product
 import pytest
 from mutations.mutation import apply_mutation
 from mutations.transactions import CASES
-from simulated_loop import CLIENT, ClientProcess, Simulation
-from transaction_simulation.scenario import CLUSTER, draw_plan, run_seed
+from scenarios.transaction_simulation.scenario import CLUSTER, draw_plan, run_seed
+from simulator.simulated_loop import CLIENT, ClientProcess, Simulation
 
 from dynamo_bench.chaos.transactions import checks
 from dynamo_client import Database, Unavailable, UnknownTable, connect

@@ -8,9 +8,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from simulated_loop import AS_OVER_TCP, Simulation
-from transaction_simulation.upkeep import run_upkeep
-from transfer_workload import Bank, check_tables
+from drivers.transfer_workload import Bank, check_tables
+from scenarios.transaction_simulation.upkeep import run_upkeep
+from simulator.simulated_loop import AS_OVER_TCP, Simulation
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.testing.runner.scenario import ScenarioConfig

@@ -1,6 +1,6 @@
 """Bugs that fail calls after a tolerated fault, with the step that shows each, and its error."""
 
-from availability_simulation.scenario import Step
+from scenarios.availability_simulation.scenario import Step
 
 from dynamo.coordination.writes import documents
 from dynamo.errors import Code

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
-from transaction_simulation.scenario import EAGER_CLEANUP, IMPATIENT, Plan
+from scenarios.transaction_simulation.scenario import EAGER_CLEANUP, IMPATIENT, Plan
 
 from dynamo.repair.backup.snapshot import SnapshotService
 from dynamo.transactions import tables

@@ -1,7 +1,7 @@
 """The governor inside a node."""
 
 import pytest
-from disk_cluster import DiskCluster
+from clusters.disk_cluster import DiskCluster
 
 from dynamo.messages.events import Received
 from dynamo.messages.kv import REPLICA_GET, STATUS_REQUEST

@@ -1,7 +1,7 @@
 """Replacing a node that dies during a ring change, without cancelling the change."""
 
 import pytest
-from membership_cluster import (
+from clusters.membership_cluster import (
     KEYS,
     N1,
     N2,

@@ -114,7 +114,7 @@ def test_a_dense_parquet_row(small_rows: int, element: object) -> None:
 def any_platform(request, tmp_path, monkeypatch) -> None:
     """Without /proc, the probe gets no memory limit from the kernel."""
     if request.param == "macos":
-        shutil.copy(find_spec("imitated_macos").origin, tmp_path / "sitecustomize.py")
+        shutil.copy(find_spec("programs.imitated_macos").origin, tmp_path / "sitecustomize.py")
         monkeypatch.syspath_prepend(tmp_path)
 
 

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from fixed_governor import FixedGovernor
+from fakes.fixed_governor import FixedGovernor
 from hypothesis import given
 from hypothesis import strategies as st
 

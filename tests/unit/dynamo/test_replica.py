@@ -1,7 +1,7 @@
 """Replica writes, reads and scans."""
 
 import pytest
-from disk_cluster import CART, DiskCluster, done
+from clusters.disk_cluster import CART, DiskCluster, done
 
 from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, TAG_BITS
 from dynamo.messages.events import Disconnect

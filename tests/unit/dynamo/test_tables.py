@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from membership_cluster import (
+from clusters.membership_cluster import (
     CART,
     CLIENT,
     KEYS,

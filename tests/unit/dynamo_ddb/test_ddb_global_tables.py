@@ -5,7 +5,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from ddb_clients import Client, create_client, create_table, poll, refused, wire
+from drivers.ddb_clients import Client, create_client, create_table, poll, refused, wire
 
 from dynamo_client import sync
 from dynamo_ddb.threaded import ThreadedGateway

@@ -4,8 +4,8 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from memory_registers import virtually
-from virtual_loop import passing
+from fakes.memory_registers import virtually
+from timing.virtual_loop import passing
 
 from dynamo_ddb.gateway import UPGRADE_CHECK_S, _maintain_until_upgraded
 

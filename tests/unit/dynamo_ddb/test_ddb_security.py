@@ -12,7 +12,7 @@ from uuid import uuid4
 
 import pytest
 from botocore.exceptions import ClientError
-from ddb_backups import (
+from drivers.ddb_backups import (
     back_up,
     build_import,
     export,
@@ -22,7 +22,15 @@ from ddb_backups import (
     set_recovery,
     wait_until_active,
 )
-from ddb_clients import Client, create_client, create_table, placeholders, poll, refused, wire
+from drivers.ddb_clients import (
+    Client,
+    create_client,
+    create_table,
+    placeholders,
+    poll,
+    refused,
+    wire,
+)
 from structlog.testing import capture_logs
 
 from dynamo.errors import Code, Failure

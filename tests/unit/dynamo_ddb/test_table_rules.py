@@ -16,10 +16,10 @@ from typing import Any
 import grpc
 import pytest
 from botocore.exceptions import ClientError
-from ddb_backups import read_items, restore, wait_until_active
-from ddb_clients import Client, build_index, build_types, create_client, poll, wire
-from generous_timeouts import TIMEOUT_MS, TIMING
+from drivers.ddb_backups import read_items, restore, wait_until_active
+from drivers.ddb_clients import Client, build_index, build_types, create_client, poll, wire
 from msgspec.structs import replace
+from timing.generous_timeouts import TIMEOUT_MS, TIMING
 from typer.testing import CliRunner
 
 from dynamo.codecs.values import MSGPACK, encode_value

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from virtual_loop import run_virtually
+from timing.virtual_loop import run_virtually
 
 from dynamo.errors import QuorumNotReached
 from dynamo.messages.kv import GET, GET_RESPONSE, PUT_RESPONSE, GetResponse, PutResponse

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from in_memory_api import InMemoryApi
+from clusters.in_memory_api import InMemoryApi
 from mutations.request_rules import expect_detection
 
 from dynamo.config import builtin

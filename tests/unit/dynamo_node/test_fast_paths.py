@@ -9,9 +9,9 @@ import os
 import sys
 from pathlib import Path
 
-import linux_calls
 import pytest
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from programs import linux_calls
 from typer.testing import CliRunner
 
 from dynamo.storage import system
@@ -26,7 +26,7 @@ PORTABLE_PYTHON = """
 import fcntl, os, sys
 for name in "memfd_create MFD_CLOEXEC MFD_ALLOW_SEALING RWF_NOWAIT F_ADD_SEALS".split():
     vars(os).pop(name, None), vars(fcntl).pop(name, None)
-from linux_calls import forbid
+from programs.linux_calls import forbid
 """
 
 
@@ -60,7 +60,7 @@ def disk(tmp_path: Path) -> Path:
 )
 def test_doctor_names_what_a_shared_store_lacks(disk, monkeypatch, fault, inactive) -> None:
     (disk / "sitecustomize.py").write_text(PORTABLE_PYTHON + fault)
-    for folder in Path(linux_calls.__file__).parent, disk:
+    for folder in Path(linux_calls.__file__).parents[1], disk:
         monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
     store = Embedded(disk / "data", shared=True, initial_partitions=4)
     with sync.connect(store, timeout_ms=60_000, connect_timeout_ms=60_000) as db:

@@ -8,10 +8,10 @@ from typing import Any
 import grpc.aio
 import pytest
 import pytest_asyncio
-from cluster_process import until
+from clusters.in_memory_api import InMemoryApi
 from grpc import StatusCode
 from grpc_status import rpc_status
-from in_memory_api import InMemoryApi
+from processes.cluster_process import until
 
 from dynamo.config import builtin
 from dynamo.messages.batch import BatchGet, BatchPut

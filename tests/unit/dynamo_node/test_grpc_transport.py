@@ -14,9 +14,9 @@ import grpc.aio
 import ngh2
 import pytest
 import pytest_asyncio
-from cluster_process import until
 from google.protobuf.wrappers_pb2 import BytesValue
 from grpc import Compression, StatusCode
+from processes.cluster_process import until
 
 from dynamo.errors import InvalidRequest
 from dynamo.wire.rpc.encoding import PREFIX, CallAborted

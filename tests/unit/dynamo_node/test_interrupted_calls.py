@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from scripted_node import FULL, PUT_ONE, ScriptedNode
+from fakes.scripted_node import FULL, PUT_ONE, ScriptedNode
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_RESPONSE, BatchResponse

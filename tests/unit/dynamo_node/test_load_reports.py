@@ -12,11 +12,11 @@ from typing import Any
 import grpc
 import pytest
 import pytest_asyncio
-from cluster_process import pause
-from ddb_clients import build_key_schema, build_types, create_client
-from generous_timeouts import delay_failover
-from secure_cluster import SecureCluster, secure_cluster
-from served_console import ConsoleClient, serve_console
+from clusters.secure_cluster import SecureCluster, secure_cluster
+from drivers.ddb_clients import build_key_schema, build_types, create_client
+from drivers.served_console import ConsoleClient, serve_console
+from processes.cluster_process import pause
+from timing.generous_timeouts import delay_failover
 from typer.testing import CliRunner
 
 from dynamo.model.load import MemberLoad

@@ -1,6 +1,6 @@
 """The node retries gRPC writes that meet a transient overload or a silent owner."""
 
-from scripted_node import FULL, OPERATION, PUT_ONE, ScriptedNode
+from fakes.scripted_node import FULL, OPERATION, PUT_ONE, ScriptedNode
 
 from dynamo.coordination.failures import OWNER_SILENT
 from dynamo.errors import Code, Failure

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo_node.observability.vitals import pauses
 from dynamo_node.observability.vitals.pauses import PauseMeter, Wakeup, measure_pause_s

@@ -5,9 +5,9 @@ import sys
 import threading
 
 import pytest
-from cluster_process import run
 from hypothesis import given
 from hypothesis import strategies as st
+from processes.cluster_process import run
 
 from dynamo.limits import NodeLimits
 from dynamo.toolkit.process.streams import open_lossy

@@ -2,7 +2,7 @@
 
 import msgpack
 import pytest
-from membership_cluster import N1, N2, MembershipCluster
+from clusters.membership_cluster import N1, N2, MembershipCluster
 
 from dynamo.config import builtin, format_regions
 from dynamo.kernel.node_core import build_initial_topology

@@ -5,7 +5,7 @@ import time
 from math import inf
 
 import pytest
-from cluster_process import pause
+from processes.cluster_process import pause
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
 from dynamo.transactions.field_samples import SAMPLE_ITEMS

@@ -13,7 +13,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from cluster_process import ClusterProcess
+from processes.cluster_process import ClusterProcess
 
 from dynamo_client import Client, Closed, UnknownTable, connect, sync
 from dynamo_client._cluster import table_lookup

@@ -4,7 +4,7 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from single_node import CART, WALL_MS, SingleNode, sent, with_limits
+from clusters.single_node import CART, WALL_MS, SingleNode, sent, with_limits
 
 from dynamo.config import builtin
 from dynamo.coordination import batch as batch_module

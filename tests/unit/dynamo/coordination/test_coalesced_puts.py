@@ -4,7 +4,7 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from single_node import CART, SingleNode, sent, with_limits
+from clusters.single_node import CART, SingleNode, sent, with_limits
 
 from dynamo.errors import Code
 from dynamo.messages.batch import REPLICA_PUTS_STORED, ReplicaPuts, ReplicaPutsStored

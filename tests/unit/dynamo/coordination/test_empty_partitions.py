@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import KEYS, N1, N2, N3, MembershipCluster
 
 from dynamo.coordination.reads.empty_partitions import PENDING_MAX
 from dynamo.coordination.reads.query import EXTENDED_BYTES_MAX

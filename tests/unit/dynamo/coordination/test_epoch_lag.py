@@ -1,7 +1,7 @@
 """Writes that race with a new epoch are not acknowledged through fallback nodes."""
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, is_ring_error
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, is_ring_error
 
 from dynamo.messages.events import Received
 from dynamo.messages.kv import PUT_RESPONSE, REPLICA_REFUSED, ReplicaPut

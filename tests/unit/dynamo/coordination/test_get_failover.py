@@ -1,6 +1,6 @@
 """Failover and hedging of coordinated gets."""
 
-from disk_cluster import CART, CLIENT, DiskCluster, done
+from clusters.disk_cluster import CART, CLIENT, DiskCluster, done
 
 from dynamo.errors import Code
 from dynamo.messages.kv import GET, Failed, Get, GetResponse, ReplicaGet, failure_of

@@ -3,7 +3,7 @@
 from itertools import islice
 from typing import Any
 
-from single_node import CART, WALL_MS, SingleNode, sent
+from clusters.single_node import CART, WALL_MS, SingleNode, sent
 
 from dynamo.errors import Code
 from dynamo.messages.batch import (

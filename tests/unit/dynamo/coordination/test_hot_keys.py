@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from single_node import CART, SingleNode
+from clusters.single_node import CART, SingleNode
 
 from dynamo.coordination.hot_keys import (
     COUNTERS_MAX,

@@ -5,8 +5,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from disk_cluster import CART, DiskCluster, small
-from shelf import Shelf
+from clusters.disk_cluster import CART, DiskCluster, small
+from clusters.shelf import Shelf
 
 from dynamo.model import tombstone_runs
 from dynamo.replica import range_reader

@@ -1,6 +1,6 @@
 """A rejected put reports its real cause and outcome."""
 
-from single_node import WALL_MS, SingleNode, sent
+from clusters.single_node import WALL_MS, SingleNode, sent
 
 from dynamo.errors import Code
 from dynamo.messages.events import PeerDown

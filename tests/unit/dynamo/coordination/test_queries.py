@@ -1,9 +1,9 @@
 """Queries and scans on an in-memory cluster: order, paging, quorums and repair."""
 
 import pytest
-from disk_cluster import CART, DiskCluster
-from records import record
-from shelf import SHELF, Shelf, code_of, sort_key_of
+from clusters.disk_cluster import CART, DiskCluster
+from clusters.shelf import SHELF, Shelf, code_of, sort_key_of
+from samples.records import record
 
 from dynamo.coordination.reads.pages import Page, select_visible
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX

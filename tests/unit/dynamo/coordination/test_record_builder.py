@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from disk_cluster import CART, CATALOG, WALL_MS, DiskCluster, done
+from clusters.disk_cluster import CART, CATALOG, WALL_MS, DiskCluster, done
 
 from dynamo.config import PRESETS, builtin
 from dynamo.errors import Code, Failure

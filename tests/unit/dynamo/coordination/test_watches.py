@@ -2,11 +2,11 @@
 
 from typing import Any
 
-import disk_cluster
 import msgpack
 import pytest
-from disk_cluster import CART, SESSION, DiskCluster, done, small
-from follower import Follower
+from clusters import disk_cluster
+from clusters.disk_cluster import CART, SESSION, DiskCluster, done, small
+from clusters.follower import Follower
 
 from dynamo.coordination.reads import watch
 from dynamo.errors import Code

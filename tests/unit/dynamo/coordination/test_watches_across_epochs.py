@@ -3,7 +3,17 @@
 from typing import Any
 
 import pytest
-from membership_cluster import CART, KEYS, N1, N2, N3, N4, N5, MembershipCluster, populated_cluster
+from clusters.membership_cluster import (
+    CART,
+    KEYS,
+    N1,
+    N2,
+    N3,
+    N4,
+    N5,
+    MembershipCluster,
+    populated_cluster,
+)
 
 from dynamo.errors import Code
 from dynamo.messages.stream import WATCH, Watch, WatchResponse

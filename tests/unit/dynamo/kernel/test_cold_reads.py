@@ -5,8 +5,8 @@ from random import Random
 from typing import Any
 
 import pytest
+from clusters.single_node import SingleNode
 from mutations.catalog import RARE, apply_mutation
-from single_node import SingleNode
 
 from dynamo.kernel import cold_reads
 from dynamo.kernel.cold_reads import PARKED_MS_MAX, WARM_MS, ColdReadGate

@@ -1,7 +1,7 @@
 """A draining node announces its departure on the next Tick, which may be its last."""
 
 import pytest
-from disk_cluster import DiskCluster
+from clusters.disk_cluster import DiskCluster
 
 from dynamo.membership.swim.member_state import LEFT
 from dynamo.messages.events import Send, Tick

@@ -1,7 +1,7 @@
 """The epoch check: replicas refuse senders that have not announced the latest joint epoch."""
 
 import pytest
-from membership_cluster import CLIENT, KEYS, N1, N2, N3, N4, joining_cluster
+from clusters.membership_cluster import CLIENT, KEYS, N1, N2, N3, N4, joining_cluster
 
 from dynamo.errors import Code
 from dynamo.membership.reconfiguration.codec import encode_message

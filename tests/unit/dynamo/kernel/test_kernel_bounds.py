@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
-from single_node import WALL_MS, SingleNode, sent, with_limits
+from clusters.single_node import WALL_MS, SingleNode, sent, with_limits
 
 from dynamo.config import builtin
 from dynamo.coordination.reads import read_repair

@@ -3,7 +3,7 @@
 import mmh3
 import msgpack
 import pytest
-from single_node import CART, SESSION, WALL_MS, SingleNode, sent
+from clusters.single_node import CART, SESSION, WALL_MS, SingleNode, sent
 
 from dynamo.errors import Code, CorruptData
 from dynamo.messages import registry

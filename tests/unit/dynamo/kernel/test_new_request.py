@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest
-from single_node import SingleNode, sent
+from clusters.single_node import SingleNode, sent
 
 from dynamo.component import Component, Decision, Handler
 from dynamo.coordination.request_ids import SHARED, TAG_MASK

@@ -1,7 +1,7 @@
 """Ring changes end to end in the core: joins, leaves, barriers, restarts, cancelled and forced."""
 
 import pytest
-from membership_cluster import (
+from clusters.membership_cluster import (
     CLIENT,
     KEYS,
     N1,

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from membership_cluster import CLIENT, N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import CLIENT, N1, N2, N3, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.membership.reconfiguration.restore_commands import TABLE_RESTORES_MAX

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from membership_cluster import KEYS, N1, N2, N3, MembershipCluster, is_ring_error
+from clusters.membership_cluster import KEYS, N1, N2, N3, MembershipCluster, is_ring_error
 
 from dynamo.coordination.tables import RETIRED_MS
 from dynamo.errors import Code

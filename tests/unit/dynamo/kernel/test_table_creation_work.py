@@ -4,7 +4,7 @@ from cProfile import Profile
 
 import msgpack
 import pytest
-from membership_cluster import N1, MembershipCluster
+from clusters.membership_cluster import N1, MembershipCluster
 
 from dynamo.messages.kv import CLUSTER_REQUEST, ClusterRequest, ClusterResponse
 from dynamo_client._cluster.table_history import TableHistory

@@ -1,7 +1,7 @@
 """A table can be dropped while the ring changes, once every node understands that."""
 
 import pytest
-from membership_cluster import KEYS, N1, N2, N4, populated_cluster
+from clusters.membership_cluster import KEYS, N1, N2, N4, populated_cluster
 
 from dynamo.errors import Unavailable
 from dynamo.limits import Limits

@@ -1,7 +1,7 @@
 """A node confirms its tables only if a majority of the voters has the same ones."""
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.membership import epoch_check

@@ -1,7 +1,7 @@
 """Epoch Paxos under message loss, duplication, delay, crashes and disk losses."""
 
 import pytest
-from epoch_simulation import NAMES, EpochSimulation
+from scenarios.epoch_simulation import NAMES, EpochSimulation
 
 pytestmark = pytest.mark.slow
 

@@ -1,7 +1,7 @@
 """The active protocol version rises only when no member can be rolled back."""
 
 import pytest
-from membership_cluster import N1, N2, N3, N4, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.errors import CorruptData, IncompatiblePeer
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from guarded_cluster import N1, GuardedCluster, login
-from message_samples import KEY, SAMPLES
+from clusters.guarded_cluster import N1, GuardedCluster, login
+from samples.message_samples import KEY, SAMPLES
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import topics  # noqa: F401 (declares every message)

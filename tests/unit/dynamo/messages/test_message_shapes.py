@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from message_samples import ACCEPT, KEY, LINK, PREPARE, PROMISE, SAMPLES, STRONG_WRITE
+from samples.message_samples import ACCEPT, KEY, LINK, PREPARE, PROMISE, SAMPLES, STRONG_WRITE
 
 from dynamo.errors import ProtocolViolation
 from dynamo.messages import anti_entropy as x

@@ -1,7 +1,7 @@
 """No declared request for data gets past a node whose cluster is being restored."""
 
-from membership_cluster import CLIENT, N1, N2, MembershipCluster
-from message_samples import SAMPLES
+from clusters.membership_cluster import CLIENT, N1, N2, MembershipCluster
+from samples.message_samples import SAMPLES
 
 from dynamo.errors import Code
 from dynamo.messages.events import Received

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.model.ranges import build_scan_range
 from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, BulkPacer, weigh

@@ -3,8 +3,8 @@
 import asyncio
 from itertools import pairwise
 
-from memory_registers import virtually
-from virtual_loop import passing
+from fakes.memory_registers import virtually
+from timing.virtual_loop import passing
 
 from dynamo.toolkit.process.liveness import STARTUP_S, LivenessTimer
 from dynamo.toolkit.process.workers.pool import HangDetector

@@ -11,9 +11,9 @@ from signal import SIGKILL, SIGSTOP, SIGTERM
 from typing import Any
 
 import pytest
-from cluster_process import DEADLINE_S, ENVIRONMENT, until
-from cluster_process import run as run_program
-from linux_calls import pidfd_open
+from processes.cluster_process import DEADLINE_S, ENVIRONMENT, until
+from processes.cluster_process import run as run_program
+from programs.linux_calls import pidfd_open
 
 from dynamo.toolkit.process.child import LINE_BYTES_MAX, ChildProcess
 from dynamo.toolkit.process.programs import Program, SocketProgram

@@ -12,8 +12,8 @@ from signal import SIGKILL, SIGSTOP
 
 import msgpack
 import pytest
-from cluster_process import DEADLINE_S, ENVIRONMENT, until
-from linux_calls import pidfd_open
+from processes.cluster_process import DEADLINE_S, ENVIRONMENT, until
+from programs.linux_calls import pidfd_open
 
 from dynamo.toolkit.process import programs
 from dynamo.toolkit.process.child import ChildProcess, python_command

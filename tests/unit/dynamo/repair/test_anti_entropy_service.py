@@ -1,8 +1,8 @@
 """Anti-entropy within a region: repair, traffic, scheduling and failures."""
 
 import pytest
-from anti_entropy_replicas import TIMING, AntiEntropyReplicas
-from records import record
+from clusters.anti_entropy_replicas import TIMING, AntiEntropyReplicas
+from samples.records import record
 
 from dynamo.config import TableConfig
 from dynamo.merkle.tree import ROOT

@@ -5,9 +5,9 @@ from itertools import count
 from typing import Any
 
 import pytest
-from fixed_governor import FixedGovernor
-from records import item, record
-from single_node import SingleNode, sent
+from clusters.single_node import SingleNode, sent
+from fakes.fixed_governor import FixedGovernor
+from samples.records import item, record
 
 from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, HANDOFF, PUTS, TAG_BITS
 from dynamo.errors import Code

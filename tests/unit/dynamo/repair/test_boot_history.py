@@ -3,7 +3,7 @@
 from itertools import count, product
 
 import pytest
-from membership_cluster import N2, MembershipCluster
+from clusters.membership_cluster import N2, MembershipCluster
 
 from dynamo.errors import CorruptData, ProtocolViolation
 from dynamo.kernel.handshake import Accepted, Handshake

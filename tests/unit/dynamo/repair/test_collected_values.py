@@ -1,8 +1,8 @@
 """Which of a reverted disk's values count as collected, and how long the evidence is kept."""
 
 import pytest
-from membership_cluster import N1, N2, MembershipCluster
-from records import item, record
+from clusters.membership_cluster import N1, N2, MembershipCluster
+from samples.records import item, record
 
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage
 from dynamo.model.causal_history import History

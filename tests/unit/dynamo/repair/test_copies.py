@@ -1,7 +1,7 @@
 """A node that has missed writes says so, until its own store has them."""
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.messages.strong import PREPARE_REQUEST, STRONG_PUT, PrepareRequest, StrongPut

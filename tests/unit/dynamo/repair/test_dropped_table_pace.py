@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from hint_holder import HintHolder
+from clusters.hint_holder import HintHolder
 
 from dynamo.limits import TICK_MS
 from dynamo.model.keys import item_key, register_key

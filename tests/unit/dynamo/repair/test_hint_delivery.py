@@ -5,8 +5,8 @@ from itertools import count
 from random import Random
 
 import pytest
-from fixed_governor import CountedJob
-from hint_holder import N1, N2, N3, N10, NOW, RING, HintHolder, key_of, record_of
+from clusters.hint_holder import N1, N2, N3, N10, NOW, RING, HintHolder, key_of, record_of
+from fakes.fixed_governor import CountedJob
 
 from dynamo.messages.events import Send
 from dynamo.messages.kv import HINT_PUT, HintPut, ReplicaPut

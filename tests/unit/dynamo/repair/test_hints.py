@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from hint_holder import N1, N2, N3, N10, RING, HintHolder, key_of, record_of
+from clusters.hint_holder import N1, N2, N3, N10, RING, HintHolder, key_of, record_of
 
 from dynamo.messages.events import Ack, Disconnect, Send
 from dynamo.messages.kv import (

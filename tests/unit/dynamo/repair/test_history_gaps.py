@@ -1,6 +1,6 @@
 """History gaps close only after all members, and then the owners, have confirmed."""
 
-from hint_holder import N1, N2, N3, N10, key_of, record_of
+from clusters.hint_holder import N1, N2, N3, N10, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.request_ids import GAP_COMPACTION, TAG_MASK, RequestIds

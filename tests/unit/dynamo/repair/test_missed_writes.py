@@ -3,9 +3,9 @@
 from itertools import count
 
 import pytest
-from anti_entropy_replicas import TIMING, AntiEntropyReplicas
-from read_counter import ReadCounter, count_reads
-from records import record
+from clusters.anti_entropy_replicas import TIMING, AntiEntropyReplicas
+from fakes.read_counter import ReadCounter, count_reads
+from samples.records import record
 
 from dynamo.merkle.sketch import KEY_BYTES_MAX, KeySketch
 from dynamo.merkle.tree import leaf_of

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from hint_holder import damage
+from clusters.hint_holder import damage
+from fakes.read_counter import count_reads
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from read_counter import count_reads
-from records import record
+from samples.records import record
 
 from dynamo.config import ClusterConfig, NodeConfig, TableConfig
 from dynamo.kernel.node_core import build_initial_topology

@@ -1,7 +1,7 @@
 """Progress marks expose a disk that has lost writes, and never an intact one."""
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 
 from dynamo.repair.recovery.boot import Boot
 from dynamo.repair.recovery.progress_marks import EARLIER_MARKS, OWN_MARK, ProgressMarks

@@ -4,7 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
-from fixed_governor import CountedJob
+from fakes.fixed_governor import CountedJob
 
 from dynamo.config import TableConfig
 from dynamo.messages.events import Send

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from hint_holder import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
+from clusters.hint_holder import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
 
 from dynamo.config import TableConfig
 from dynamo.coordination.identity import Identity

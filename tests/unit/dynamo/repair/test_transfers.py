@@ -4,7 +4,7 @@ from itertools import count
 from typing import Any
 
 import pytest
-from fixed_governor import CountedJob
+from fakes.fixed_governor import CountedJob
 
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig

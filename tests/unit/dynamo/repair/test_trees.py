@@ -5,7 +5,7 @@ import random
 from typing import Any
 
 import pytest
-from records import item, record
+from samples.records import item, record
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import CorruptData

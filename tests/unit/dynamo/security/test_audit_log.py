@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from guarded_cluster import CLIENT, N1, GuardedCluster, login, make_key
+from clusters.guarded_cluster import CLIENT, N1, GuardedCluster, login, make_key
 from msgspec.structs import replace
 
 from dynamo.errors import Code

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from guarded_cluster import N1, GuardedCluster, login, make_key
+from clusters.guarded_cluster import N1, GuardedCluster, login, make_key
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from guarded_cluster import GuardedCluster, login, make_key
+from clusters.guarded_cluster import GuardedCluster, login, make_key
 
 from dynamo.config import ConfigError, SecurityConfig, TlsConfig
 from dynamo.errors import Code

@@ -1,6 +1,6 @@
 """The policy across restarts, lost disks and partitions."""
 
-from guarded_cluster import N1, N2, N3, GuardedCluster, login, make_key
+from clusters.guarded_cluster import N1, N2, N3, GuardedCluster, login, make_key
 
 from dynamo.errors import Code, CorruptData
 from dynamo.messages.events import Received

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from guarded_cluster import N1, GuardedCluster, login, make_key
+from clusters.guarded_cluster import N1, GuardedCluster, login, make_key
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -3,9 +3,9 @@
 from contextlib import closing
 from pathlib import Path
 
-import disk_cluster
 import pytest
-from disk_cluster import DiskCluster, done, gaps_in
+from clusters import disk_cluster
+from clusters.disk_cluster import DiskCluster, done, gaps_in
 
 from dynamo.storage.checksum import add_checksum
 from dynamo.storage.table.lmdb_table import LmdbTable

@@ -1,9 +1,9 @@
 """The bucketed index is a sorted set."""
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.storage.memory.key_index import KeyIndex
 

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from compiled_build import patches_core
 from engine_history import WEIGHTS, History
+from plugins.compiled_build import patches_core
 
 from dynamo.config import TableConfig
 from dynamo.merkle import forest

@@ -4,9 +4,9 @@ from contextlib import suppress
 from zlib import crc32
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugins.example_counts import scale_examples
 
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage.wal.segment import (

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2
-from recording_cluster import KEY, RecordingCluster
-from strong_registers import LEDGER
+from clusters.membership_cluster import N1, N2
+from clusters.recording_cluster import KEY, RecordingCluster
+from clusters.strong_registers import LEDGER
 
 from dynamo.messages.stream import WATCH, Watch
 from dynamo.messages.strong import BallotFields

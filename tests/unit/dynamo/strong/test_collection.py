@@ -3,11 +3,11 @@
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2, N3, N4
+from clusters.membership_cluster import N1, N2, N3, N4
+from clusters.recording_cluster import AGE_MS, BLOCKED, KEY, RecordingCluster
+from clusters.strong_registers import KEYS
 from mutations.collection import RARE
 from mutations.mutation import apply_mutation
-from recording_cluster import AGE_MS, BLOCKED, KEY, RecordingCluster
-from strong_registers import KEYS
 
 from dynamo.errors import Code, CorruptData
 from dynamo.messages.passes import REGISTER_PASS

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
-from membership_cluster import MembershipCluster
-from strong_registers import KEYS, LEDGER, RINGS, TABLE, item
+from clusters.membership_cluster import MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, RINGS, TABLE, item
 
 from dynamo.messages.kv import REPLICA_PAGE, REPLICA_SCAN, ReplicaPage, ReplicaScan
 from dynamo.messages.strong import STRONG_GET, StrongGet

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEYS, damage, item, vote, written
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEYS, damage, item, vote, written
 
 from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
 from dynamo.messages.strong import (

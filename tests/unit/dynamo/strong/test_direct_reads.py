@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEYS, LEDGER, accepted, damage, item, written
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, accepted, damage, item, written
 
 from dynamo.messages.kv import ReplicaRefused
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, VALUES, RegisterGets

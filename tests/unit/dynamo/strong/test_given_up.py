@@ -1,8 +1,8 @@
 """`member force` accepts one loss of a member's disk, and no later one."""
 
 import pytest
-from membership_cluster import N1, N2, N3, PARTITIONS, MembershipCluster
-from strong_registers import KEY, item, put
+from clusters.membership_cluster import N1, N2, N3, PARTITIONS, MembershipCluster
+from clusters.strong_registers import KEY, item, put
 
 from dynamo.coordination.identity import Identity
 from dynamo.model.keys import register_key

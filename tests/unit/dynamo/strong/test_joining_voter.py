@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N5, MembershipCluster
-from strong_registers import KEYS, LEDGER, item
+from clusters.membership_cluster import N1, N5, MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, item
 
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.epochs import EpochPaxos

@@ -1,7 +1,7 @@
 """Listing the keys of a strong table."""
 
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEYS, item, written
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEYS, item, written
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

@@ -4,8 +4,8 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEYS, LEDGER, accepted, damage, item
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, accepted, damage, item
 
 from dynamo.errors import Code, ProtocolViolation
 from dynamo.kernel.read_sets import find_read_set

@@ -4,8 +4,8 @@ from copy import deepcopy
 from typing import Any
 
 import pytest
-from disk_cluster import DiskCluster
-from strong_registers import LEDGER
+from clusters.disk_cluster import DiskCluster
+from clusters.strong_registers import LEDGER
 
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.strong.acceptor_store import AcceptorStore

@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 
 import pytest
-from example_counts import scale_examples
+from clusters.strong_registers import RINGS, TABLE
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from strong_registers import RINGS, TABLE
+from plugins.example_counts import scale_examples
 
 from dynamo.component import OnDurable
 from dynamo.due.index import DueIndex

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from membership_cluster import N1
-from single_node import SingleNode
-from strong_registers import written
+from clusters.membership_cluster import N1
+from clusters.single_node import SingleNode
+from clusters.strong_registers import written
 
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong import proposers

@@ -3,9 +3,9 @@
 from itertools import count, pairwise
 
 import pytest
-from fixed_governor import FixedGovernor
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEYS, LEDGER, item
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, item
+from fakes.fixed_governor import FixedGovernor
 
 from dynamo.messages.anti_entropy import ANTI_ENTROPY_REQUEST, AntiEntropyRequest
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, AcceptRequest, StrongGet, StrongPut

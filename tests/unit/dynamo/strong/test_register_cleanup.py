@@ -1,8 +1,8 @@
 """Space used by registers on former owners and by deleted items."""
 
 import pytest
-from membership_cluster import N1, N3, N4, MembershipCluster
-from strong_registers import KEYS, LEDGER, item, written
+from clusters.membership_cluster import N1, N3, N4, MembershipCluster
+from clusters.strong_registers import KEYS, LEDGER, item, written
 
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key

@@ -1,8 +1,8 @@
 """A recovered register returns through a round, unless its item has been written since."""
 
 import pytest
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import KEY, LEDGER, STAMP, item, put
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import KEY, LEDGER, STAMP, item, put
 
 from dynamo.errors import Code
 from dynamo.messages.events import Reinstate

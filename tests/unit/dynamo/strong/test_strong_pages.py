@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
+from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.strong_registers import LEDGER, item
 from hypothesis import given
 from hypothesis import strategies as st
-from membership_cluster import N1, N2, N3, MembershipCluster
-from strong_registers import LEDGER, item
 
 from dynamo.coordination.reads.pages import RangeResponse, tally_votes
 from dynamo.messages.events import Received

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from guarded_cluster import GuardedCluster, login
-from single_node import SingleNode
+from clusters.guarded_cluster import GuardedCluster, login
+from clusters.single_node import SingleNode
 
 from dynamo.config import builtin
 from dynamo.errors import Code

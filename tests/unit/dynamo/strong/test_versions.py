@@ -3,10 +3,10 @@
 from itertools import count
 from typing import Any
 
-import disk_cluster
 import pytest
-from disk_cluster import CLIENT, DiskCluster
-from membership_cluster import N1, MembershipCluster
+from clusters import disk_cluster
+from clusters.disk_cluster import CLIENT, DiskCluster
+from clusters.membership_cluster import N1, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed

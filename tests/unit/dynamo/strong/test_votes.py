@@ -3,9 +3,9 @@
 from dataclasses import replace
 
 import pytest
-from membership_cluster import N1, N2, N3
-from single_node import SingleNode, sent
-from strong_registers import KEYS, LEDGER, accepted, vote, written
+from clusters.membership_cluster import N1, N2, N3
+from clusters.single_node import SingleNode, sent
+from clusters.strong_registers import KEYS, LEDGER, accepted, vote, written
 
 from dynamo.config import builtin
 from dynamo.messages.kv import REPLICA_REFUSED, ReplicaRefused

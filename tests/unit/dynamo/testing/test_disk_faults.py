@@ -1,7 +1,7 @@
 """Disk faults take effect, and the cluster recovers from them."""
 
 import pytest
-from quiet_run import QuietRun
+from simulator.quiet_run import QuietRun
 
 from dynamo.testing.checkers.convergence import list_corrupt_records
 from dynamo.testing.faults.disk import DiskFaults

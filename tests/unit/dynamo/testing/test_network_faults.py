@@ -1,7 +1,7 @@
 """Partitions and flapping links cut the right connections, and heal."""
 
 import pytest
-from quiet_run import QuietRun
+from simulator.quiet_run import QuietRun
 
 from dynamo.testing.faults.network import FLAP_MS, NetworkFaults
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 import uvloop
-from steady_loop import SteadyLoop
+from timing.steady_loop import SteadyLoop
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:

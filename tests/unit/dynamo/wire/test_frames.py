@@ -2,7 +2,7 @@
 
 import msgpack
 import pytest
-from frames_client import framed
+from drivers.frames_client import framed
 
 from dynamo.errors import ProtocolViolation, ValueTooLarge
 from dynamo.wire.frames import ELEMENTS_MAX, FrameDecoder, FrameEncoder, pack_message

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from itertools import cycle
 
 import pytest
+from fakes.memory_transport import MemoryTransport, RecordingProtocol
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from memory_transport import MemoryTransport, RecordingProtocol
 
 from dynamo.errors import TlsFailed
 from dynamo.wire.certificates import CertificateDirectory, issuing

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from bench_samples import run_bench
+from samples.bench_samples import run_bench
 
 from dynamo.toolkit.process.extras import format_install_line
 from dynamo_bench.harness.retail.dataset import SAMPLE

@@ -1,7 +1,7 @@
 """The put/get load never creates siblings."""
 
 import pytest
-from fake_table import FakeTable
+from fakes.table import FakeTable
 
 from dynamo_bench.harness.load import Load
 

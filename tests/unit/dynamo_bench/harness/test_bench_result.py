@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from bench_samples import RESULT
+from samples.bench_samples import RESULT
 
 from dynamo_bench.harness.result import (
     load_results,

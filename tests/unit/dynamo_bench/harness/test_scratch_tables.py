@@ -8,9 +8,17 @@ from functools import partial
 from typing import Any
 
 import pytest
-from cluster_process import pause
-from simulated_loop import Simulation
-from table_kinds import TABLE, Document, DynamoDB, LastWriteWins, Sibling, Strong, Transactional
+from drivers.table_kinds import (
+    TABLE,
+    Document,
+    DynamoDB,
+    LastWriteWins,
+    Sibling,
+    Strong,
+    Transactional,
+)
+from processes.cluster_process import pause
+from simulator.simulated_loop import Simulation
 
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_bench.harness import scratch as scratch_module

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import yaml
-from bench_samples import RESULT, run_bench
+from samples.bench_samples import RESULT, run_bench
 
 from dynamo.toolkit.staleness.wars import Trials
 from dynamo_bench.harness.measure import build_histogram, summarize_histogram

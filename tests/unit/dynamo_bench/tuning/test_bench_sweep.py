@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from bench_samples import RESULT, run_bench
 from rich.console import Console
+from samples.bench_samples import RESULT, run_bench
 
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions

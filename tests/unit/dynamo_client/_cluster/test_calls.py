@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, owners_of, silent
+from fakes.cluster import FakeCluster, fake_cluster, owners_of, silent
 
 from dynamo.messages.kv import PUT
 from dynamo_client import Database, DeadlineExceeded, OutcomeUnknown, Unavailable, connect

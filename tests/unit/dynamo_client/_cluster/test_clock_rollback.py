@@ -1,7 +1,7 @@
 """Writes after all clocks of the cluster were set back by an hour."""
 
-import fake_cluster as fake
 import pytest
+from fakes import cluster as fake
 
 from dynamo.messages.kv import PUT
 from dynamo.model.hlc import stamp_ms

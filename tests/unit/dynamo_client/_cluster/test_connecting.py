@@ -4,7 +4,7 @@ import asyncio
 import socket
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, reply, silent
+from fakes.cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.errors import WrongCluster
 from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, PUT, REPLICA_GET

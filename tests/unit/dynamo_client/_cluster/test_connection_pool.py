@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo_client import connect
 from dynamo_client._cluster import connections

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure, Overloaded
 from dynamo_client._cluster.admission import SHED

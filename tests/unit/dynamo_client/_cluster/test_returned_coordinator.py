@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from fake_cluster import fake_cluster, linked
+from fakes.cluster import fake_cluster, linked
 
 from dynamo_client import connect
 

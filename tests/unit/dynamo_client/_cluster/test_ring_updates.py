@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
+from fakes.cluster import FakeCluster, FakeNode, Raw, fake_cluster, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster
+from fakes.cluster import FakeCluster, fake_cluster
 
 from dynamo.messages.kv import CLUSTER_REQUEST, PUT
 from dynamo.toolkit.process.ports import reserve_port

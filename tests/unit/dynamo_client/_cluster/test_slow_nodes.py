@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 
 import pytest
-from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, linked, refuse, reply, silent
+from fakes.cluster import FakeCluster, FakeNode, Raw, fake_cluster, linked, refuse, reply, silent
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, hang_up, linked, lost_answer, refuse
+from fakes.cluster import FakeCluster, fake_cluster, hang_up, linked, lost_answer, refuse
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from fake_cluster import FakeNode, fake_cluster, linked, refuse
+from fakes.cluster import FakeNode, fake_cluster, linked, refuse
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT

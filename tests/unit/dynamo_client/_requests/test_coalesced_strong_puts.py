@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, linked, refuse, silent
-from strong_batches import KEYS, apply_in_silence, count_writes, list_retries
+from fakes.cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, linked, refuse, silent
+from fakes.strong_batches import KEYS, apply_in_silence, count_writes, list_retries
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received

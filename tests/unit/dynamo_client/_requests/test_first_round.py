@@ -10,9 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from cluster_process import until
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import (
+from fakes.cluster import (
     FakeCluster,
     FakeNode,
     hang_up,
@@ -22,7 +20,9 @@ from fake_cluster import (
     reply,
     silent,
 )
-from generous_timeouts import delay_failover
+from fakes.cluster_thread import ClusterThread, cluster_thread
+from processes.cluster_process import until
+from timing.generous_timeouts import delay_failover
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, noticed, reply, silent
+from fakes.cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, noticed, reply, silent
 
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.events import Received

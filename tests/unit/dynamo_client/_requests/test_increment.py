@@ -9,7 +9,7 @@ from typing import Annotated
 
 import msgspec
 import pytest
-from fake_cluster import FakeCluster, fake_cluster
+from fakes.cluster import FakeCluster, fake_cluster
 
 from dynamo_client import (
     JSON,

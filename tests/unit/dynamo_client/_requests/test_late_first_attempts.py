@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from fake_cluster import fake_cluster, linked, silent
+from fakes.cluster import fake_cluster, linked, silent
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
 import pytest
-from cluster_process import until
-from fake_cluster import FakeCluster, fake_cluster, silent
+from fakes.cluster import FakeCluster, fake_cluster, silent
+from processes.cluster_process import until
 
 from dynamo.messages.kv import PUT
 from dynamo.ports import DISK_FULL, MEMORY_FULL

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from compiled_build import patches_core
-from fake_cluster import FakeCluster, fake_cluster, linked, noticed
+from drivers.read_paths import READ_PATHS, ReadPath
+from fakes.cluster import FakeCluster, fake_cluster, linked, noticed
 from mutations.request_rules import expect_detection
-from read_paths import READ_PATHS, ReadPath
+from plugins.compiled_build import patches_core
 
 from dynamo.coordination.peers import Peers
 from dynamo.messages.anti_entropy import COMPARE_NODES, LIST_ITEMS, READ_ITEMS, READ_SKETCH

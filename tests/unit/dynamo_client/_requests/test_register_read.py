@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import (
+from fakes.cluster import (
     FakeCluster,
     FakeNode,
     Raw,

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from fake_cluster import FakeNode, Raw, fake_cluster, hang_up, linked, refuse
+from fakes.cluster import FakeNode, Raw, fake_cluster, hang_up, linked, refuse
 
 from dynamo.errors import Code, Failure, PermissionDenied
 from dynamo.messages.batch import BATCH_PUT

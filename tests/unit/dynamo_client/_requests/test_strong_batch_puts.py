@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import (
+from fakes.cluster import (
     FakeCluster,
     FakeNode,
     Raw,
@@ -16,7 +16,7 @@ from fake_cluster import (
     refuse,
     silent,
 )
-from strong_batches import KEYS, apply_in_silence, count_writes, list_retries
+from fakes.strong_batches import KEYS, apply_in_silence, count_writes, list_retries
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_cluster import (
+from fakes.cluster import (
     FakeCluster,
     FakeNode,
     fake_cluster,

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from compiled_build import patches_core
-from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse, reply
+from fakes.cluster import FakeNode, Raw, fake_cluster, linked, lost_answer, refuse, reply
 from mutations.request_rules import expect_detection
+from plugins.compiled_build import patches_core
 
 from dynamo.errors import Code, DynamoError, Failure
 from dynamo.messages.batch import BATCH_PUT

@@ -14,7 +14,7 @@ from inspect import getmembers, isfunction
 from typing import Any
 
 import pytest
-from interrupts import interrupt_at
+from timing.interrupts import interrupt_at
 
 from dynamo.transactions.engine.commit import _Attempt
 from dynamo.util.build import BUILD

@@ -11,9 +11,9 @@ from contextvars import ContextVar
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import hang_up, silent
-from interrupts import interrupt_at
+from fakes.cluster import hang_up, silent
+from fakes.cluster_thread import ClusterThread, cluster_thread
+from timing.interrupts import interrupt_at
 
 from dynamo.messages.kv import PUT, REPLICA_GET
 from dynamo_client import Closed, Codec, DynamoError, OutcomeUnknown

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, silent
+from fakes.cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, silent
 
 from dynamo.crdt.entries import CHANGES_MAX
 from dynamo.messages.kv import OUTCOME_REQUEST, PUT

@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from cluster_process import pause
-from cluster_thread import cluster_thread
-from table_operations import enter, settle
+from drivers.table_operations import enter, settle
+from fakes.cluster_thread import cluster_thread
+from processes.cluster_process import pause
 
 from dynamo_client import (
     JSON,

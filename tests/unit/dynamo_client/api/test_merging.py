@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import FakeCluster, fake_cluster
+from fakes.cluster import FakeCluster, fake_cluster
+from fakes.cluster_thread import cluster_thread
 
 from dynamo.messages.kv import PUT
 from dynamo_client import CannotDecode, Client, Database, InvalidRequest, connect, sync, typed

@@ -8,7 +8,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from fake_cluster import FakeNode, fake_cluster, refuse
+from fakes.cluster import FakeNode, fake_cluster, refuse
 from typer.testing import CliRunner
 
 from dynamo.config import TableConfig

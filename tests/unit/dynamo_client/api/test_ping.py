@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from table_operations import enter, settle
+from drivers.table_operations import enter, settle
 
 from dynamo.config import builtin
 from dynamo.ring.joint import Rings

@@ -5,7 +5,7 @@ from math import inf
 from types import SimpleNamespace
 
 import pytest
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import AccessDenied, Code, Failure, Unavailable
 from dynamo.messages.security import POLICY_RESPONSE, PolicyResponse

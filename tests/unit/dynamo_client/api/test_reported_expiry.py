@@ -10,8 +10,8 @@ from typing import Any
 
 import grpc
 import pytest
-from fake_cluster import fake_cluster
-from frames_client import CLIENT, SESSION, FramesClient, put
+from drivers.frames_client import CLIENT, SESSION, FramesClient, put
+from fakes.cluster import fake_cluster
 from typer.testing import CliRunner
 
 from dynamo.messages.batch import BATCH_GET, BATCH_RESPONSE, BatchGet

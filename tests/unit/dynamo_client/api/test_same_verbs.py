@@ -10,7 +10,17 @@ from typing import Any
 
 import grpc
 import pytest
-from table_operations import COLUMNS, OPERATIONS, RESULTS, Case, Use, collect, enter, settle, take
+from drivers.table_operations import (
+    COLUMNS,
+    OPERATIONS,
+    RESULTS,
+    Case,
+    Use,
+    collect,
+    enter,
+    settle,
+    take,
+)
 from typer.testing import CliRunner
 
 import dynamo_client

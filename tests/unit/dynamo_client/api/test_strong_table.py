@@ -4,8 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import (
+from fakes.cluster import (
     FakeCluster,
     FakeNode,
     Raw,
@@ -14,6 +13,7 @@ from fake_cluster import (
     owners_of,
     silent,
 )
+from fakes.cluster_thread import cluster_thread
 
 from dynamo.messages.events import Received
 from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from datetime import timedelta
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, pass_minutes
+from fakes.cluster import FakeCluster, fake_cluster, pass_minutes
 
 from dynamo.messages.kv import GET, PUT, REPAIR_REQUEST, REPLICA_GET
 from dynamo.model.types import ItemKey

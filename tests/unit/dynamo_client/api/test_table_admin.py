@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_cluster import FakeCluster, Rule, fake_cluster, hang_up, reply, silent
+from fakes.cluster import FakeCluster, Rule, fake_cluster, hang_up, reply, silent
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
 from dynamo.messages.kv import CLUSTER_REQUEST

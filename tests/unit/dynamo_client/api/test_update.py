@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, lost_answer, owners_of, refuse, silent
+from fakes.cluster import FakeCluster, fake_cluster, lost_answer, owners_of, refuse, silent
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.kv import PUT, REPLICA_GET

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import msgpack
 import pytest
-from fake_cluster import fake_cluster
+from fakes.cluster import fake_cluster
 from hypothesis import given
 from hypothesis import strategies as st
 

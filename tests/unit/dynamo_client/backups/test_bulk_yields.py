@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from compiled_build import patches_core
+from plugins.compiled_build import patches_core
 
 from dynamo.operations.bulk_pacer import SliceSize
 from dynamo_client import RAW, Database, connect, sync

@@ -13,8 +13,8 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from compiled_build import patches_core
 from mutations.request_rules import expect_detection
+from plugins.compiled_build import patches_core
 
 from dynamo.errors import Code, Failure
 from dynamo_client import (

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
+from fakes.cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo_client.cli import app

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_process import until
-from served_console import serve_console
+from drivers.served_console import serve_console
+from processes.cluster_process import until
 from typer.testing import CliRunner
 
 from dynamo.transactions.storage import layout

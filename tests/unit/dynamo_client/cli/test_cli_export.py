@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import refuse
+from fakes.cluster import refuse
+from fakes.cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure

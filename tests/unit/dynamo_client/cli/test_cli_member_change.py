@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_client import connect

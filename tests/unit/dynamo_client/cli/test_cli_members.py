@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import FakeCluster, reply
+from fakes.cluster import FakeCluster, reply
+from fakes.cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.messages.membership import ADMIN_REQUEST, ADMIN_RESPONSE

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
+from fakes.cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure, InvalidRequest

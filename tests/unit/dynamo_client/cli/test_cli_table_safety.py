@@ -1,7 +1,7 @@
 """The `dynamo` command keeps off internal tables, and names what outlasts a dropped one."""
 
 import pytest
-from cluster_thread import cluster_thread
+from fakes.cluster_thread import cluster_thread
 from typer.testing import CliRunner
 
 from dynamo_client import sync

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from cluster_thread import cluster_thread
+from fakes.cluster_thread import cluster_thread
 from typer.testing import CliRunner
 
 from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN

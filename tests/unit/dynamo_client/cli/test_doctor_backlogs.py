@@ -4,8 +4,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from doctor_checks import Doctor
-from served_console import serve_console
+from drivers.doctor_checks import Doctor
+from drivers.served_console import serve_console
 
 from dynamo.config import builtin
 from dynamo.limits import Limits

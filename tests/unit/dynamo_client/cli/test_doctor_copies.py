@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from compiled_build import patches_core
-from doctor_checks import Doctor
-from generous_timeouts import TIMING
-from served_console import serve_console
+from drivers.doctor_checks import Doctor
+from drivers.served_console import serve_console
+from plugins.compiled_build import patches_core
+from timing.generous_timeouts import TIMING
 
 from dynamo.config import builtin
 from dynamo.ports import MEMORY_FULL

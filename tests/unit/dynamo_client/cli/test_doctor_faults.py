@@ -11,11 +11,11 @@ from threading import Event
 from typing import Any
 
 import pytest
-from backup_checks import flip_bit
-from compiled_build import patches_core
-from doctor_checks import Doctor
-from recovery_simulation import archiving
-from served_console import serve_console
+from drivers.backup_checks import flip_bit
+from drivers.doctor_checks import Doctor
+from drivers.served_console import serve_console
+from plugins.compiled_build import patches_core
+from scenarios.recovery_simulation import archiving
 
 from dynamo.config import ClusterConfig, builtin
 from dynamo.messages.archive import FOLLOW_LOG, LOG_POSITION

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from membership_cluster import MembershipCluster
+from clusters.membership_cluster import MembershipCluster
 
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
 from dynamo.protocol import PROTOCOL_MAX

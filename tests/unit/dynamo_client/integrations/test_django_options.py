@@ -4,7 +4,7 @@ import os
 import warnings
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo.errors import StorageFailed
 from dynamo_client import IgnoredSetting, InvalidRequest, Unavailable

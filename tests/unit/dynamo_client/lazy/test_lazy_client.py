@@ -4,8 +4,8 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import fake_cluster
+from fakes.cluster import fake_cluster
+from fakes.cluster_thread import cluster_thread
 
 from dynamo.errors import DeadlineExceeded
 from dynamo.messages.kv import CLUSTER_REQUEST

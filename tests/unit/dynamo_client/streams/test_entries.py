@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import FakeCluster, fake_cluster, hang_up, refuse
+from fakes.cluster import FakeCluster, fake_cluster, hang_up, refuse
+from fakes.cluster_thread import cluster_thread
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.query import QUERY

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import fake_cluster
-from virtual_loop import passing, run_virtually
+from fakes.cluster import fake_cluster
+from fakes.cluster_thread import cluster_thread
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure
 from dynamo_client import Database, InvalidRequest, LeaseLost, OutcomeUnknown, connect, sync

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from fake_cluster import fake_cluster, linked, reply
-from generous_timeouts import TIMEOUT_MS
+from fakes.cluster import fake_cluster, linked, reply
+from timing.generous_timeouts import TIMEOUT_MS
 
 from dynamo.messages.stream import WATCH, WATCH_RESPONSE
 from dynamo_client import connect

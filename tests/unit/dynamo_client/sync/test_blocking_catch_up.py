@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from compiled_build import patches_core
+from plugins.compiled_build import patches_core
 
 from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.kernel.replica_service import ReplicaService

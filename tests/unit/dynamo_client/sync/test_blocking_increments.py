@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from math import inf
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import FakeCluster, Rule, hang_up, lost_answer, reply, silent
+from fakes.cluster import FakeCluster, Rule, hang_up, lost_answer, reply, silent
+from fakes.cluster_thread import ClusterThread, cluster_thread
 
 from dynamo.messages.fitness import FITNESS_PROBE, FITNESS_REPORT
 from dynamo.messages.kv import OUTCOME_REQUEST, PUT

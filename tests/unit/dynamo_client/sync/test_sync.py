@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from cluster_thread import ClusterThread, cluster_thread
-from fake_cluster import leave_puts_unknown, refuse
+from fakes.cluster import leave_puts_unknown, refuse
+from fakes.cluster_thread import ClusterThread, cluster_thread
 
 import dynamo_client
 from dynamo.errors import Code, Failure

@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from ddb_clients import Client, create_client, poll
-from generous_timeouts import TIMEOUT_MS, TIMING
+from drivers.ddb_clients import Client, create_client, poll
+from timing.generous_timeouts import TIMEOUT_MS, TIMING
 from typer.testing import CliRunner, Result
 
 from dynamo.config import builtin

@@ -5,9 +5,9 @@ from decimal import Decimal
 
 import msgspec
 import pytest
+from fakes.memory_registers import MemoryCluster, virtually
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from memory_registers import MemoryCluster, virtually
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.errors import InvalidRequest

@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from fake_cluster import FakeNode, Raw, fake_cluster, linked, lost_answer
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from virtual_loop import passing
+from fakes.cluster import FakeNode, Raw, fake_cluster, linked, lost_answer
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
+from timing.virtual_loop import passing
 
 from dynamo.messages.events import Received
 from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS

@@ -1,9 +1,9 @@
 """An expired item is missing for every call. No node runs here, so none is deleted."""
 
 import pytest
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from transaction_simulation.service import serve
-from virtual_loop import passing
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
+from scenarios.transaction_simulation.service import serve
+from timing.virtual_loop import passing
 
 from dynamo_client import (
     KEEP,

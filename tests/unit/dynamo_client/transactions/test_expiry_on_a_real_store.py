@@ -3,8 +3,8 @@
 import time
 
 import pytest
-from compiled_build import patches_core
-from doctor_checks import Doctor
+from drivers.doctor_checks import Doctor
+from plugins.compiled_build import patches_core
 
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.port import Segment

@@ -4,7 +4,7 @@ import time
 from dataclasses import replace
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo.config import builtin
 from dynamo_client import Field, connect

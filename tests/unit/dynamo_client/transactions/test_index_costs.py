@@ -5,8 +5,8 @@ from functools import partial
 from random import Random
 
 import pytest
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from virtual_loop import passing
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
+from timing.virtual_loop import passing
 
 from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo.protocol import PROTOCOL_10

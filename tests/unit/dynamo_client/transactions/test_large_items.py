@@ -7,10 +7,10 @@ from functools import partial
 from random import Random
 
 import pytest
-from dense_items import KINDS, DenseItems
+from fakes.memory_registers import EPOCH_MS, MemoryCluster, MemoryStore, read_whole_log, virtually
 from hypothesis import given
 from hypothesis import strategies as st
-from memory_registers import EPOCH_MS, MemoryCluster, MemoryStore, read_whole_log, virtually
+from samples.dense_items import KINDS, DenseItems
 
 from dynamo.errors import ValueTooLarge
 from dynamo.protocol import PROTOCOL_10, PROTOCOL_11

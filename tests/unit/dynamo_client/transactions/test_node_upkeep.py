@@ -4,10 +4,10 @@ import asyncio
 from functools import partial
 
 import pytest
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from memory_replicas import MemoryNodes, run_nodes
-from transaction_simulation.service import serve
-from virtual_loop import passing
+from clusters.memory_replicas import MemoryNodes, run_nodes
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
+from scenarios.transaction_simulation.service import serve
+from timing.virtual_loop import passing
 
 from dynamo.errors import Overloaded
 from dynamo.strong.reserve import NO_ROOM

@@ -6,8 +6,8 @@ from statistics import quantiles
 from types import SimpleNamespace
 
 import pytest
-from fixed_governor import FixedGovernor
-from virtual_loop import passing, run_virtually
+from fakes.fixed_governor import FixedGovernor
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.transactions.upkeep.pacing import BACKFILL, GARBAGE, LOCAL_SCAN, Pacer

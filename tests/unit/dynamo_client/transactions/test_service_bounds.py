@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from memory_registers import MemoryCluster, virtually
-from transaction_simulation.service import Administrator, serve
+from fakes.memory_registers import MemoryCluster, virtually
+from scenarios.transaction_simulation.service import Administrator, serve
 
 from dynamo.errors import InvalidRequest, Overloaded, ValueTooLarge
 from dynamo.transactions.service import requests, server

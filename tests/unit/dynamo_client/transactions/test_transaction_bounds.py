@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from memory_registers import MemoryCluster, read_whole_log, virtually
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
 
 from dynamo.transactions.engine import background, change_log, indexes, registers
 from dynamo.transactions.upkeep.lifecycle import LOGS_MAX

@@ -6,10 +6,10 @@ from random import Random
 from typing import Any
 
 import pytest
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
 from hypothesis import given
 from hypothesis import strategies as st
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from virtual_loop import passing
+from timing.virtual_loop import passing
 
 from dynamo_client import (
     KEEP,

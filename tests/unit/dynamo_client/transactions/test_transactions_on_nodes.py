@@ -6,8 +6,8 @@ from decimal import Decimal
 from random import Random
 
 import pytest
-from cluster_thread import cluster_thread
-from fake_cluster import FakeCluster, fake_cluster, lost_answer
+from fakes.cluster import FakeCluster, fake_cluster, lost_answer
+from fakes.cluster_thread import cluster_thread
 
 from dynamo.messages.kv import CLUSTER_REQUEST
 from dynamo.messages.strong import STRONG_PUT

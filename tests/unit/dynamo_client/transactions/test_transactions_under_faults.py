@@ -4,9 +4,9 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from memory_registers import MemoryCluster, virtually
-from transfer_workload import BY_BALANCE, FAILURES, Bank, check_tables
-from virtual_loop import passing
+from drivers.transfer_workload import BY_BALANCE, FAILURES, Bank, check_tables
+from fakes.memory_registers import MemoryCluster, virtually
+from timing.virtual_loop import passing
 
 SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 200))]
 

@@ -4,9 +4,9 @@ import asyncio
 from itertools import count
 
 import pytest
-from memory_registers import MemoryCluster, read_whole_log, virtually
-from memory_replicas import run_nodes
-from virtual_loop import passing
+from clusters.memory_replicas import run_nodes
+from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
+from timing.virtual_loop import passing
 
 from dynamo.transactions.engine import indexes, receipts
 from dynamo.transactions.upkeep import expiry_index, expiry_pace, node_upkeep

@@ -15,7 +15,7 @@ from uuid import UUID
 
 import pyarrow.parquet
 import pytest
-from fake_cluster import FakeCluster, fake_cluster, reply, silent
+from fakes.cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.codecs.json_view import format_value
 from dynamo.errors import InvalidRequest

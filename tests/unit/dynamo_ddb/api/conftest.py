@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from ddb_clients import Client, create_client
+from drivers.ddb_clients import Client, create_client
 
 from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node import ThreadedCluster

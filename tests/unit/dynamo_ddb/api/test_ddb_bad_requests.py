@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from ddb_clients import Client, build_index, build_key_schema, build_types, create_table
+from drivers.ddb_clients import Client, build_index, build_key_schema, build_types, create_table
 
 from dynamo.transactions.dynamodb.values import item_size, normalize_item
 from dynamo.transactions.dynamodb.values.size import SizeBudget

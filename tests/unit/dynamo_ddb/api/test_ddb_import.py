@@ -9,7 +9,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
+from drivers.ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
 from dynamo.toolkit.inputs.dynamodb import DataFile, list_data_files
 from dynamo.toolkit.inputs.errors import InputError

@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
+from drivers.ddb_clients import Client, build_index, create_table, placeholders, refused, wire
 
 from dynamo_client.transactions.cluster_store import ClusterStore
 from dynamo_ddb.operations import batches, transactions

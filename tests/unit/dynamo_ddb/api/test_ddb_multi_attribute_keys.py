@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from ddb_clients import Client, build_types, create_table, placeholders, poll, refused, wire
+from drivers.ddb_clients import Client, build_types, create_table, placeholders, poll, refused, wire
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from typer.testing import CliRunner

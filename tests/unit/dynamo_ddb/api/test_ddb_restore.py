@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
-from ddb_clients import Client, build_index, create_table, placeholders, wire
+from drivers.ddb_clients import Client, build_index, create_table, placeholders, wire
 from typer.testing import CliRunner, Result
 
 from dynamo_client.cli import app

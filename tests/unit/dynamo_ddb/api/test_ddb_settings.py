@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from ddb_clients import (
+from drivers.ddb_clients import (
     Client,
     build_index,
     build_types,

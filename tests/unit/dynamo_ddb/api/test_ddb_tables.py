@@ -5,7 +5,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from ddb_clients import (
+from drivers.ddb_clients import (
     Client,
     build_index,
     build_key_schema,

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from ddb_backups import serve_bucket
-from ddb_clients import Client, create_client
-from fake_s3 import FakeS3
+from drivers.ddb_backups import serve_bucket
+from drivers.ddb_clients import Client, create_client
+from fakes.s3 import FakeS3
 
 from dynamo_ddb.backups.options import BackupOptions, temporary_backups
 from dynamo_ddb.threaded import ThreadedGateway

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from ddb_backups import (
+from drivers.ddb_backups import (
     back_up,
     build_import,
     draw_name,
@@ -14,8 +14,8 @@ from ddb_backups import (
     set_recovery,
     wait_until_active,
 )
-from ddb_clients import Client, build_index, create_table, placeholders, refused, wire
-from fake_s3 import FakeS3, Version
+from drivers.ddb_clients import Client, build_index, create_table, placeholders, refused, wire
+from fakes.s3 import FakeS3, Version
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore
-from ddb_clients import Client, build_index, create_client, create_table, refused, wire
+from drivers.ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore
+from drivers.ddb_clients import Client, build_index, create_client, create_table, refused, wire
 from typer.testing import CliRunner
 
 from dynamo_client import sync, sync_backups

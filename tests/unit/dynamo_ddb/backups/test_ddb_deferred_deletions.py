@@ -12,8 +12,8 @@ from secrets import token_hex
 from typing import NamedTuple
 
 import pytest
-from ddb_backups import back_up, read_items, restore
-from ddb_clients import Client, create_client, create_table, refused, wire
+from drivers.ddb_backups import back_up, read_items, restore
+from drivers.ddb_clients import Client, create_client, create_table, refused, wire
 
 from dynamo.config import builtin
 from dynamo_client import connect

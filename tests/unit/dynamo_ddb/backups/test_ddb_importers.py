@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 import zstandard
-from ddb_backups import build_import, read_items, wait_for_import
-from ddb_clients import Client, build_index, build_types, create_table, wire
-from fake_s3 import FakeS3, Version
+from drivers.ddb_backups import build_import, read_items, wait_for_import
+from drivers.ddb_clients import Client, build_index, build_types, create_table, wire
+from fakes.s3 import FakeS3, Version
 
 from dynamo_client import cli as dynamo
 from dynamo_client import sync, sync_backups

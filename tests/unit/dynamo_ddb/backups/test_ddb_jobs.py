@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from cluster_process import until
+from processes.cluster_process import until
 
 from dynamo_client import ConditionFailed, Database, Record, connect
 from dynamo_client.backups.single_table import Batches, Residency, discard_table, fill_table

@@ -10,9 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from ddb_backups import back_up, export, restore, set_recovery
-from ddb_clients import Client, build_index, create_client, create_table, poll, refused, wire
-from fake_s3 import FakeS3
+from drivers.ddb_backups import back_up, export, restore, set_recovery
+from drivers.ddb_clients import (
+    Client,
+    build_index,
+    create_client,
+    create_table,
+    poll,
+    refused,
+    wire,
+)
+from fakes.s3 import FakeS3
 
 from dynamo.transactions.values import Unchecked
 from dynamo_client import InvalidRequest, sync, sync_backups

@@ -8,9 +8,17 @@ from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
-from ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore, set_recovery
-from ddb_clients import Client, build_index, create_client, create_table, poll, refused, wire
-from fake_s3 import FakeS3
+from drivers.ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore, set_recovery
+from drivers.ddb_clients import (
+    Client,
+    build_index,
+    create_client,
+    create_table,
+    poll,
+    refused,
+    wire,
+)
+from fakes.s3 import FakeS3
 
 from dynamo_client.backups.single_table import TableArchive
 from dynamo_ddb.backups.options import BackupOptions

@@ -11,7 +11,7 @@ from threading import Event
 from typing import Any
 
 import pytest
-from ddb_backups import (
+from drivers.ddb_backups import (
     back_up,
     draw_name,
     export,
@@ -22,7 +22,7 @@ from ddb_backups import (
     wait_for_point,
     wait_until_active,
 )
-from ddb_clients import (
+from drivers.ddb_clients import (
     Client,
     build_index,
     create_client,
@@ -32,7 +32,7 @@ from ddb_clients import (
     refused,
     wire,
 )
-from fake_s3 import FakeS3
+from fakes.s3 import FakeS3
 
 from dynamo.transactions.dynamodb import catalog_rules
 from dynamo_client import sync, sync_backups

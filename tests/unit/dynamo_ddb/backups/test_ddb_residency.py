@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from ddb_backups import (
+from drivers.ddb_backups import (
     back_up,
     build_import,
     export,
@@ -17,8 +17,8 @@ from ddb_backups import (
     set_recovery,
     wait_for_import,
 )
-from ddb_clients import Client, create_client, create_table, poll, refused, wire
-from fake_s3 import FakeS3, Version
+from drivers.ddb_clients import Client, create_client, create_table, poll, refused, wire
+from fakes.s3 import FakeS3, Version
 from structlog.testing import capture_logs
 
 from dynamo.transactions.dynamodb.definition import Recovery, TableDefinition

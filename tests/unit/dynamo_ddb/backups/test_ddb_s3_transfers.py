@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 import zstandard
-from ddb_backups import (
+from drivers.ddb_backups import (
     EVERY_TYPE,
     build_import,
     export,
@@ -23,8 +23,8 @@ from ddb_backups import (
     set_recovery,
     wait_for_import,
 )
-from ddb_clients import Client, create_table, refused, wire
-from fake_s3 import CUT, FakeS3, Version
+from drivers.ddb_clients import Client, create_table, refused, wire
+from fakes.s3 import CUT, FakeS3, Version
 
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import open_source

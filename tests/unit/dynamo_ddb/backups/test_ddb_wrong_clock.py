@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from ddb_backups import back_up, read_items
-from ddb_clients import create_client, create_table, poll, wire
+from drivers.ddb_backups import back_up, read_items
+from drivers.ddb_clients import create_client, create_table, poll, wire
 
 from dynamo_client import backups, connect
 from dynamo_client.backups.repository import retention

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from served_console import serve_console
+from drivers.served_console import serve_console
 
 from dynamo.config import ConfigError, ConsoleConfig, SecurityConfig, builtin
 from dynamo_client import connect

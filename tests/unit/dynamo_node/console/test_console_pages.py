@@ -7,8 +7,8 @@ from decimal import Decimal
 
 import pytest
 import pytest_asyncio
-from cluster_process import until
-from served_console import ConsoleClient, serve_console
+from drivers.served_console import ConsoleClient, serve_console
+from processes.cluster_process import until
 
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Sequence
 
 import pytest
-from cluster_process import ENVIRONMENT, until
+from processes.cluster_process import ENVIRONMENT, until
 
 from dynamo.config import TableConfig
 from dynamo.metrics import TRANSIT_BOUNDS_MS, Histogram

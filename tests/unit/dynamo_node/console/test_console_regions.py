@@ -1,7 +1,7 @@
 """The console of a cluster with regions."""
 
 import pytest
-from served_console import serve_console
+from drivers.served_console import serve_console
 
 from dynamo_client import connect
 from dynamo_node import LocalCluster

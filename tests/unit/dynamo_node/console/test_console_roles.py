@@ -6,7 +6,7 @@ from http.cookies import SimpleCookie
 
 import pytest
 import pytest_asyncio
-from served_console import ConsoleClient, Page, serve_console
+from drivers.served_console import ConsoleClient, Page, serve_console
 
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster

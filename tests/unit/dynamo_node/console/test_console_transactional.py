@@ -12,9 +12,9 @@ from urllib.parse import quote
 
 import pytest
 import pytest_asyncio
-from ddb_clients import build_key_schema, build_types, create_client
-from secure_cluster import SecureCluster, secure_cluster
-from served_console import Page, serve_console
+from clusters.secure_cluster import SecureCluster, secure_cluster
+from drivers.ddb_clients import build_key_schema, build_types, create_client
+from drivers.served_console import Page, serve_console
 
 from dynamo.toolkit.health.grants import list_direct_roles
 from dynamo.transactions.upkeep import backfill

@@ -14,7 +14,7 @@ import pytest
 import structlog
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 
 from dynamo.config import builtin
 from dynamo.toolkit.process.extras import format_install_line

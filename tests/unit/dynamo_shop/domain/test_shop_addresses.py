@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_gateway import ADDRESS, CARD, PASSWORD, RECIPIENT, running_gateway
-from shop_pages import Shopper, enter_card, running_storefront
+from shop.catalog import background_work, eventually
+from shop.gateway import ADDRESS, CARD, PASSWORD, RECIPIENT, running_gateway
+from shop.pages import Shopper, enter_card, running_storefront
 
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos.shop.common_pb2 import Address

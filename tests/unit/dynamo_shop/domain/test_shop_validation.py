@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 from aiosmtpd.smtp import SMTP
-from shop_scenario import ShopScenario, purchase
-from shop_server import running_shop
-from virtual_loop import run_virtually
+from shop.scenario import ShopScenario, purchase
+from shop.server import running_shop
+from timing.virtual_loop import run_virtually
 
 from dynamo.model.ranges import decode_cursor
 from dynamo_protos import hipstershop_pb2 as demo

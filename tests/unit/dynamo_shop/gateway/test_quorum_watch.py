@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from shop_gateway import running_gateway
+from shop.gateway import running_gateway
 
 from dynamo_shop.store.silence import SilenceDetector
 

@@ -1,4 +1,4 @@
-"""What each page and route costs in store requests, with empty caches (shop_budget.py)."""
+"""What each page and route costs in store requests, with empty caches (shop/budget.py)."""
 
 from email.message import Message
 from functools import partial
@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 from httpx import Request, Response
-from shop_budget import Cost, measure, metered_shop, stock_shirts
-from shop_gateway import RECIPIENT
-from shop_pages import Document, Shopper, enter_card
-from shop_walk import SHIRT, Values, Walk
-from shop_walk_inputs import COMMON, STEPS
-from virtual_loop import passing, run_virtually
+from shop.budget import Cost, measure, metered_shop, stock_shirts
+from shop.gateway import RECIPIENT
+from shop.pages import Document, Shopper, enter_card
+from shop.walk import SHIRT, Values, Walk
+from shop.walk_inputs import COMMON, STEPS
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_shop.gateway.route import Route
 from dynamo_shop.gateway.routes import load_routes

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from shop_gateway import ADDRESS, CARD, running_gateway
+from shop.gateway import ADDRESS, CARD, running_gateway
 
 from dynamo_protos.shop import user_pb2
 from dynamo_protos.shop.search_pb2 import SearchRequest, SearchResponse

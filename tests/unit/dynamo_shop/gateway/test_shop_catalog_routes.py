@@ -6,8 +6,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_gateway import running_gateway
+from shop.catalog import background_work, eventually
+from shop.gateway import running_gateway
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_gateway import ADDRESS, CARD, running_gateway
+from shop.gateway import ADDRESS, CARD, running_gateway
 
 from dynamo_shop.gateway.policy import is_allowed
 from dynamo_shop.gateway.route import ALL, USER_ID, Owner, Route

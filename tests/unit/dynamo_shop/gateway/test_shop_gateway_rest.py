@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop_gateway import ADDRESS, CARD, PASSWORD, Web, running_gateway
-from shop_store import Fault
+from shop.gateway import ADDRESS, CARD, PASSWORD, Web, running_gateway
+from shop.store import Fault
 
 from dynamo_protos.shop import common_pb2
 from dynamo_shop.domain.json_messages import format_amount

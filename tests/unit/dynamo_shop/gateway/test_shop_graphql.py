@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from graphql import build_client_schema, get_introspection_query
-from shop_gateway import Client, Web, running_gateway
+from shop.gateway import Client, Web, running_gateway
 
 from dynamo_protos.shop import review_pb2
 from dynamo_shop.gateway.graphql import loaders

@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_scenario import ShopScenario
-from shop_store import MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.scenario import ShopScenario
+from shop.store import MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, session_pb2
 from dynamo_shop.runtime.service import ServiceHost

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from schemathesis import GenerationMode
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
-from shop_gateway import ADDRESS, running_gateway
+from shop.gateway import ADDRESS, running_gateway
 
 from dynamo_shop.gateway.server import ListenOptions, listen
 

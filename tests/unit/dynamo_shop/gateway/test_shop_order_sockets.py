@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_gateway import PASSWORD, Client, Web, running_gateway
+from shop.gateway import PASSWORD, Client, Web, running_gateway
 from websockets.asyncio.client import ClientConnection, connect
 
 from dynamo_protos.shop import order_pb2

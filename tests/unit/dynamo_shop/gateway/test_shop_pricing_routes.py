@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from shop_gateway import ADDRESS, running_gateway
+from shop.gateway import ADDRESS, running_gateway
 
 from dynamo_shop.domain.crypto.webhooks import sign_webhook
 from dynamo_shop.runtime.service import wall_ms

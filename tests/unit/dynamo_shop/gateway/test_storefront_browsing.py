@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_gateway import PASSWORD, RECIPIENT, Web
-from shop_pages import (
+from shop.catalog import background_work, eventually
+from shop.gateway import PASSWORD, RECIPIENT, Web
+from shop.pages import (
     PATIENT,
     Shopper,
     enter_card,

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import background_work
-from shop_gateway import RECIPIENT
-from shop_pages import Shopper, enter_card, running_storefront, without_services
+from shop.catalog import background_work
+from shop.gateway import RECIPIENT
+from shop.pages import Shopper, enter_card, running_storefront, without_services
 
 from dynamo_protos.shop import checkout_pb2, events_pb2, fraud_pb2
 

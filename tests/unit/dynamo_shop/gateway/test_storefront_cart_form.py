@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from shop_pages import Shopper, enter_quantities, running_storefront
+from shop.pages import Shopper, enter_quantities, running_storefront
 
 pytestmark = pytest.mark.slow
 

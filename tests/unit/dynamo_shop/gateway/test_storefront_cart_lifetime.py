@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_documents import MemoryDocuments
-from shop_gateway import PASSWORD, Web
-from shop_pages import Shopper, enter_card, enter_quantities, running_storefront
+from shop.documents import MemoryDocuments
+from shop.gateway import PASSWORD, Web
+from shop.pages import Shopper, enter_card, enter_quantities, running_storefront
 
 from dynamo.errors import Code, Failure
 from dynamo_shop.gateway.cookies import ACCESS, GUEST, RETIRED, RETIRED_MAX

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_gateway import Web
-from shop_pages import Shopper, draw_png, enter_card, running_storefront
+from shop.gateway import Web
+from shop.pages import Shopper, draw_png, enter_card, running_storefront
 
 from dynamo_shop.cli.catalog import import_products
 from dynamo_shop.domain.errors import PeerFailed

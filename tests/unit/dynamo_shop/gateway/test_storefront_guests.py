@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from shop_catalog import eventually
-from shop_gateway import CARD, PASSWORD, RECIPIENT, Web
-from shop_pages import Shopper, enter_card, running_storefront
+from shop.catalog import eventually
+from shop.gateway import CARD, PASSWORD, RECIPIENT, Web
+from shop.pages import Shopper, enter_card, running_storefront
 
 from dynamo_shop.domain.errors import PeerFailed
 

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from shop_gateway import Client, Web
-from shop_pages import Shopper, enter_card, running_storefront
+from shop.gateway import Client, Web
+from shop.pages import Shopper, enter_card, running_storefront
 
 from dynamo_protos.shop import events_pb2
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from PIL import ExifTags, Image
-from shop_pages import Shopper, running_storefront
+from shop.pages import Shopper, running_storefront
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.products import photos

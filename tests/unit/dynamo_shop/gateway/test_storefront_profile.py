@@ -5,8 +5,8 @@ from email import message_from_bytes, policy
 from pathlib import Path
 
 import pytest
-from shop_gateway import Web
-from shop_pages import Shopper, draw_png, running_storefront
+from shop.gateway import Web
+from shop.pages import Shopper, draw_png, running_storefront
 
 from dynamo_protos.shop.config_pb2 import ShopProfile
 from dynamo_shop.services.email.logic import build_signature

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually, money, product, put_products
-from shop_gateway import ADDRESS, RECIPIENT
-from shop_pages import Document, Shopper, enter_card, running_storefront
+from shop.catalog import background_work, eventually, money, product, put_products
+from shop.gateway import ADDRESS, RECIPIENT
+from shop.pages import Document, Shopper, enter_card, running_storefront
 
 from dynamo_protos.shop import pricing_pb2
 from dynamo_shop.domain.errors import PeerFailed

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from shop_pages import Shopper, running_storefront
+from shop.pages import Shopper, running_storefront
 
 
 @pytest.mark.slow

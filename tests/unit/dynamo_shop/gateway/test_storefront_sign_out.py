@@ -6,9 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from shop_catalog import eventually
-from shop_gateway import PASSWORD, Web
-from shop_pages import Shopper, running_storefront
+from shop.catalog import eventually
+from shop.gateway import PASSWORD, Web
+from shop.pages import Shopper, running_storefront
 
 from dynamo.errors import Code, Failure
 from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED

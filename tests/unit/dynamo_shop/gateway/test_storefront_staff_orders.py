@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_gateway import RECIPIENT, Web
-from shop_imports import running_merchant
-from shop_pages import PATIENT, Shopper, enter_card, running_storefront, without_services
+from shop.catalog import background_work, eventually
+from shop.gateway import RECIPIENT, Web
+from shop.imports import running_merchant
+from shop.pages import PATIENT, Shopper, enter_card, running_storefront, without_services
 
 from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.order_numbers import derive_order_number

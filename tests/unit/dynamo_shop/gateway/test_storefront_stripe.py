@@ -6,11 +6,11 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from shop_catalog import eventually
-from shop_gateway import CARD, PASSWORD, Web
-from shop_pages import PATIENT, Shopper, enter_card
-from shop_server import whole_shop
-from stripe_stand_in import (
+from shop.catalog import eventually
+from shop.gateway import CARD, PASSWORD, Web
+from shop.pages import PATIENT, Shopper, enter_card
+from shop.server import whole_shop
+from shop.stripe_stand_in import (
     CHALLENGED,
     GOOD,
     REFUSED_ON_ENTRY,

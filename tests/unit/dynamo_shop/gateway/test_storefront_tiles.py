@@ -4,8 +4,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from shop_catalog import background_work, product
-from shop_pages import Shopper, enter_card, running_storefront
+from shop.catalog import background_work, product
+from shop.pages import Shopper, enter_card, running_storefront
 
 from dynamo_shop.gateway.storefront.sizes import rank_size
 from dynamo_shop.gateway.storefront.variants import name_group

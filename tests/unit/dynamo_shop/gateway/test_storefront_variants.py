@@ -5,9 +5,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from shop_catalog import background_work, confirm_order, product
-from shop_gateway import Web
-from shop_pages import Shopper, running_storefront
+from shop.catalog import background_work, confirm_order, product
+from shop.gateway import Web
+from shop.pages import Shopper, running_storefront
 
 from dynamo_shop.gateway.storefront.variant_links import link_variants
 

@@ -7,9 +7,9 @@ from itertools import pairwise
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from shop_gateway import Web
-from shop_server import running_shop
-from virtual_loop import run_virtually
+from shop.gateway import Web
+from shop.server import running_shop
+from timing.virtual_loop import run_virtually
 
 from dynamo.wire.rpc.health import HealthServicer
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc

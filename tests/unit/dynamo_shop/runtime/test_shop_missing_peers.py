@@ -4,8 +4,8 @@ import re
 from pathlib import Path
 
 import pytest
-from shop_scenario import purchase
-from shop_server import running_shop
+from shop.scenario import purchase
+from shop.server import running_shop
 from structlog.testing import capture_logs
 
 import dynamo_shop

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from shop_gateway import running_gateway
+from shop.gateway import running_gateway
 
 from dynamo_shop.runtime.load import RECOVERY_S, SLOW_CALLS, SLOW_S, TICK_S, LoadMonitor
 

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from virtual_loop import passing, run_virtually
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_shop.util.priority import DEFER_S, FOREGROUND, Foreground, yield_to_foreground
 

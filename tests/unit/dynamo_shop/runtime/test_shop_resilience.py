@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack
 
 import grpc
 import pytest
-from shop_server import running_shop
-from virtual_loop import passing, run_virtually
+from shop.server import running_shop
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import Busy, PeerFailed

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 from grpc import StatusCode
-from shop_scenario import ShopScenario, purchase
-from shop_simulation import Process
-from virtual_loop import passing, run_virtually
+from shop.scenario import ShopScenario, purchase
+from shop.simulation import Process
+from timing.virtual_loop import passing, run_virtually
 
 import dynamo_shop
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, checkout_pb2, inventory_pb2_grpc

@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
-from shop_server import Shop, running_shop
-from shop_store import Fault, no_faults
+from shop.server import Shop, running_shop
+from shop.store import Fault, no_faults
 
 from dynamo.errors import Code, Failure
 from dynamo_client import QuorumNotReached

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_documents import MemoryDocuments
-from shop_gateway import ADDRESS, CARD, PASSWORD, Client, Web, running_gateway
-from shop_store import Fault, no_faults
+from shop.documents import MemoryDocuments
+from shop.gateway import ADDRESS, CARD, PASSWORD, Client, Web, running_gateway
+from shop.store import Fault, no_faults
 from structlog.testing import capture_logs
 
 from dynamo_shop.domain.errors import PeerFailed

@@ -4,11 +4,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from shop_journeys import JourneyScenario
-from shop_payment_stack import euros
-from shop_scenario import ORDER_PATH
-from shop_store import Fault
-from virtual_loop import passing, run_virtually
+from shop.journeys import JourneyScenario
+from shop.payment_stack import euros
+from shop.scenario import ORDER_PATH
+from shop.store import Fault
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import (
     cart_pb2,

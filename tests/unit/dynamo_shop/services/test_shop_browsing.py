@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_server import FakeTables, Shop, running_shop
-from shop_store import MemoryStore
+from shop.server import FakeTables, Shop, running_shop
+from shop.store import MemoryStore
 
 from dynamo_protos.shop import (
     catalog_pb2,

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from shop_bank import Bank
-from shop_scenario import RELEASED_PATH, STOCK, ShopScenario, purchase
-from virtual_loop import passing, run_virtually
+from shop.bank import Bank
+from shop.scenario import RELEASED_PATH, STOCK, ShopScenario, purchase
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import (
     cart_pb2,

@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_payment_stack import card_of, euros, intent
-from shop_scenario import purchase
-from shop_server import running_shop, whole_shop
+from shop.payment_stack import card_of, euros, intent
+from shop.scenario import purchase
+from shop.server import running_shop, whole_shop
 
 from dynamo_protos.shop import (
     cart_pb2,

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_store import Fault, MemoryStore
+from shop.store import Fault, MemoryStore
 
 from dynamo.crdt.entries import Entry, Removal
 from dynamo_client import MSGPACK, OutcomeUnknown

@@ -5,7 +5,7 @@ from typing import Any
 
 import grpc.aio
 import pytest
-from shop_server import FakeTables, running_shop
+from shop.server import FakeTables, running_shop
 
 from dynamo_client import MSGPACK
 from dynamo_protos.shop import catalog_pb2

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually, money, product, put_products, refusal
-from shop_server import FakeTables, Shop, running_shop
-from shop_store import MemoryStore
+from shop.catalog import background_work, eventually, money, product, put_products, refusal
+from shop.server import FakeTables, Shop, running_shop
+from shop.store import MemoryStore
 
 from dynamo_protos.shop import catalog_pb2 as pb
 from dynamo_shop.services.catalog import feed, reader

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from shop_scenario import ShopScenario, purchase
-from virtual_loop import passing, run_virtually
+from shop.scenario import ShopScenario, purchase
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos.shop import (

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from shop_payments import FakePayments
-from shop_scenario import ShopScenario, purchase
-from shop_store import MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.payments import FakePayments
+from shop.scenario import ShopScenario, purchase
+from shop.store import MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2, payment_pb2
 from dynamo_shop.domain.cart_contexts import encode_context

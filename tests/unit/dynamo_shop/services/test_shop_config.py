@@ -2,7 +2,7 @@
 
 import grpc
 import pytest
-from shop_server import running_shop
+from shop.server import running_shop
 
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_shop.domain.errors import Degraded, InvalidArgument

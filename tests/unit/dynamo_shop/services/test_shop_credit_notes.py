@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from shop_journeys import JourneyScenario, in_shop
-from shop_pages import Shopper, running_storefront
-from shop_payment_stack import euros
-from virtual_loop import passing
+from plugins.example_counts import scale_examples
+from shop.journeys import JourneyScenario, in_shop
+from shop.pages import Shopper, running_storefront
+from shop.payment_stack import euros
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import config_pb2, order_pb2, payment_pb2
 from dynamo_protos.shop.common_pb2 import Address, Line

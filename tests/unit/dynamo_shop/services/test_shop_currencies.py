@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually, money
-from shop_gateway import ADDRESS, CARD, running_gateway
-from shop_pages import Document, Shopper, enter_card, running_storefront
+from shop.catalog import background_work, eventually, money
+from shop.gateway import ADDRESS, CARD, running_gateway
+from shop.pages import Document, Shopper, enter_card, running_storefront
 
 from dynamo_protos.shop.currency_pb2 import CurrencySettings
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed

@@ -9,10 +9,10 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
-from shop_journeys import JourneyScenario, in_shop
-from shop_payment_stack import euros
-from shop_store import Fault
-from virtual_loop import passing
+from shop.journeys import JourneyScenario, in_shop
+from shop.payment_stack import euros
+from shop.store import Fault
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import order_pb2, pricing_pb2, shipping_pb2
 from dynamo_shop.domain.money import from_message

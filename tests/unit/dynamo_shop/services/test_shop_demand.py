@@ -5,7 +5,7 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from shop_server import FakeTables, running_shop
+from shop.server import FakeTables, running_shop
 
 from dynamo_protos import hipstershop_pb2, hipstershop_pb2_grpc
 from dynamo_protos.shop import (

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from shop_seeds import seeds
-from shop_simulation import Process, SimulatedShop
-from virtual_loop import passing, run_virtually
+from shop.seeds import seeds
+from shop.simulation import Process, SimulatedShop
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import events_pb2
 from dynamo_protos.shop.events_pb2 import Event

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from scipy.stats import chi2_contingency, chisquare
-from shop_backoffice import BackOffice, back_office, wait_until
+from shop.backoffice import BackOffice, back_office, wait_until
 
 from dynamo_protos.shop.experiment_pb2 import Experiment
 from dynamo_protos.shop.order_pb2 import Order, OrderChange

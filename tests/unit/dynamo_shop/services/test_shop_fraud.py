@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from google.protobuf import json_format
-from shop_server import Shop, running_shop
+from shop.server import Shop, running_shop
 from typer.testing import CliRunner
 
 from dynamo_protos.shop import common_pb2, fraud_pb2, fraud_pb2_grpc

@@ -12,7 +12,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_server import Shop, whole_shop
+from shop.server import Shop, whole_shop
 
 from dynamo_bench.shop.boutique import run_visits
 from dynamo_protos import hipstershop_pb2 as demo

@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_backoffice import BackOffice, back_office, wait_until
-from shop_gateway import running_gateway
+from shop.backoffice import BackOffice, back_office, wait_until
+from shop.gateway import running_gateway
 
 from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent, OrderLine

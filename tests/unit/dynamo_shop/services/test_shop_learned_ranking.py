@@ -8,8 +8,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually, product
-from shop_pages import Shopper, running_storefront
+from shop.catalog import background_work, eventually, product
+from shop.pages import Shopper, running_storefront
 
 from dynamo_protos.shop import clickstream_pb2 as pb
 from dynamo_shop.cli.learn import store_ranking_weights

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from PIL import Image
-from shop_catalog import refusal
-from shop_server import running_shop
+from shop.catalog import refusal
+from shop.server import running_shop
 
 from dynamo_protos.shop import media_pb2 as pb
 from dynamo_protos.shop import media_pb2_grpc

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 import pytest_asyncio
-from shop_backoffice import START_MS, BackOffice, back_office, wait_until
+from shop.backoffice import START_MS, BackOffice, back_office, wait_until
 
 from dynamo_protos.shop.order_pb2 import OrderChange
 from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key

@@ -5,9 +5,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from shop_scenario import ShopScenario, purchase
-from shop_store import Fault
-from virtual_loop import passing, run_virtually
+from shop.scenario import ShopScenario, purchase
+from shop.store import Fault
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2
 from dynamo_shop.domain.errors import Indeterminate

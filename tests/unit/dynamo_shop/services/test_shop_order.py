@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_server import Shop, running_shop
+from shop.server import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, order_pb2, order_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, PeerFailed

@@ -5,9 +5,9 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from shop_journeys import JourneyScenario, in_shop
-from shop_payment_stack import euros
-from virtual_loop import passing
+from shop.journeys import JourneyScenario, in_shop
+from shop.payment_stack import euros
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.common_pb2 import Line

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from shop_journeys import CODE, JourneyScenario, in_shop
-from shop_payment_stack import euros
-from virtual_loop import passing
+from shop.journeys import CODE, JourneyScenario, in_shop
+from shop.payment_stack import euros
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import cart_pb2, order_pb2, payment_pb2, privacy_pb2, warehouse_pb2
 from dynamo_protos.shop.common_pb2 import Line

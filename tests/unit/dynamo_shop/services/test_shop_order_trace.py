@@ -8,8 +8,8 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from shop_catalog import background_work
-from shop_gateway import ADDRESS, CARD, running_gateway
+from shop.catalog import background_work
+from shop.gateway import ADDRESS, CARD, running_gateway
 
 from dynamo_shop.runtime import tracing
 

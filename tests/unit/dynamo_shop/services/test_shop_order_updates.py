@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from shop_bank import Bank
-from shop_payment_stack import euros
-from shop_scenario import ShopScenario, purchase
-from virtual_loop import passing, run_virtually
+from shop.bank import Bank
+from shop.payment_stack import euros
+from shop.scenario import ShopScenario, purchase
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, order_pb2, payment_pb2, shipping_pb2
 from dynamo_shop.domain.errors import PeerFailed

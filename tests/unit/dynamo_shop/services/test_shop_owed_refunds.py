@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_journeys import JourneyScenario, in_shop
-from shop_pages import Shopper, enter_card, running_storefront
-from shop_payment_stack import euros
-from shop_scenario import STOCK
-from virtual_loop import passing
+from shop.journeys import JourneyScenario, in_shop
+from shop.pages import Shopper, enter_card, running_storefront
+from shop.payment_stack import euros
+from shop.scenario import STOCK
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import checkout_pb2, inventory_pb2, order_pb2, payment_pb2, warehouse_pb2
 from dynamo_protos.shop.common_pb2 import Line

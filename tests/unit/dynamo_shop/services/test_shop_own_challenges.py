@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_journeys import ADDRESS, CAP, CODE, JourneyScenario, in_shop
-from shop_scenario import STOCK, purchase
-from virtual_loop import passing, run_virtually
+from shop.journeys import ADDRESS, CAP, CODE, JourneyScenario, in_shop
+from shop.scenario import STOCK, purchase
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2
 from dynamo_protos.shop.checkout_pb2 import CHECKOUT_STATE_CONFIRMED as CONFIRMED

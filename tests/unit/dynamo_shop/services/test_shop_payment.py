@@ -10,10 +10,10 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_payment_stack import PaymentStack, euros, intent, state_of
-from shop_server import running_shop
-from shop_store import Fault, MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.payment_stack import PaymentStack, euros, intent, state_of
+from shop.server import running_shop
+from shop.store import Fault, MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import (
     payment_pb2,

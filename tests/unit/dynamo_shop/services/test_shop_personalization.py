@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_gateway import Client, Web, running_gateway
-from shop_store import Fault
+from shop.gateway import Client, Web, running_gateway
+from shop.store import Fault
 
 from dynamo_protos.shop import catalog_pb2, common_pb2
 from dynamo_shop.cli.learn import store_model

@@ -6,12 +6,12 @@ from decimal import Decimal
 from typing import Any
 
 import pytest
-from example_counts import scale_examples
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from shop_catalog import money
-from shop_server import Shop, running_shop
-from shop_store import Fault, MemoryStore
+from plugins.example_counts import scale_examples
+from shop.catalog import money
+from shop.server import Shop, running_shop
+from shop.store import Fault, MemoryStore
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, pricing_pb2, pricing_pb2_grpc
 from dynamo_protos.shop.pricing_pb2 import Promotion, TaxRate, TaxTable

@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_bank import Bank
-from shop_scenario import ORDER_PATH, STOCK, ShopScenario, purchase
-from shop_store import Fault
-from virtual_loop import passing, run_virtually
+from shop.bank import Bank
+from shop.scenario import ORDER_PATH, STOCK, ShopScenario, purchase
+from shop.store import Fault
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import cart_pb2, checkout_pb2, common_pb2, inventory_pb2, order_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, PeerFailed

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from shop_journeys import (
+from shop.journeys import (
     ADDRESS,
     BLOCKED_UNITS,
     CODE,
@@ -12,9 +12,9 @@ from shop_journeys import (
     JourneyScenario,
     in_shop,
 )
-from shop_payment_stack import euros
-from shop_store import Fault
-from virtual_loop import passing
+from shop.payment_stack import euros
+from shop.store import Fault
+from timing.virtual_loop import passing
 
 from dynamo_protos.shop import (
     cart_pb2,

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from shop_catalog import money
-from shop_server import FakeTables, Shop, running_shop
+from shop.catalog import money
+from shop.server import FakeTables, Shop, running_shop
 
 from dynamo_protos.shop import (
     catalog_pb2,

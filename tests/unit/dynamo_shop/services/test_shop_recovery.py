@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_gateway import PASSWORD, Client, Web, running_gateway
-from shop_store import Fault, no_faults
+from shop.catalog import background_work, eventually
+from shop.gateway import PASSWORD, Client, Web, running_gateway
+from shop.store import Fault, no_faults
 
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.services.user import mails, passwords

@@ -5,8 +5,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually, product, put_products
-from shop_server import FakeTables, running_shop
+from shop.catalog import background_work, eventually, product, put_products
+from shop.server import FakeTables, running_shop
 
 from dynamo_protos.shop import order_pb2, recommendation_pb2_grpc
 from dynamo_protos.shop import recommendation_pb2 as pb

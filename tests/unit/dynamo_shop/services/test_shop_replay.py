@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_payment_stack import PaymentStack, euros
-from shop_server import running_shop
+from shop.payment_stack import PaymentStack, euros
+from shop.server import running_shop
 
 from dynamo_protos.shop import order_pb2, order_pb2_grpc
 from dynamo_shop.cli.payment import _as_json, _as_lines

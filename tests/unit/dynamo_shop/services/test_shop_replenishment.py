@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from shop_backoffice import BackOffice, back_office, wait_until
-from shop_store import Fault
+from shop.backoffice import BackOffice, back_office, wait_until
+from shop.store import Fault
 
 from dynamo_protos.shop.replenishment_pb2 import Forecast
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed

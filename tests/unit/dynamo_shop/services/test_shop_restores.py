@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_journeys import JourneyScenario, in_shop
-from shop_payment_stack import euros
-from virtual_loop import passing
+from shop.journeys import JourneyScenario, in_shop
+from shop.payment_stack import euros
+from timing.virtual_loop import passing
 
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import as_message

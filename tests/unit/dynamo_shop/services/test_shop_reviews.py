@@ -8,10 +8,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_catalog import confirm_order, product, put_products, refusal
-from shop_server import FakeTables, running_shop
-from shop_simulation import SimulatedShop
-from virtual_loop import passing, run_virtually
+from shop.catalog import confirm_order, product, put_products, refusal
+from shop.server import FakeTables, running_shop
+from shop.simulation import SimulatedShop
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop import catalog_pb2, privacy_pb2, review_pb2_grpc
 from dynamo_protos.shop import review_pb2 as pb

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import (
+from shop.catalog import (
     background_work,
     confirm_order,
     eventually,
@@ -21,7 +21,7 @@ from shop_catalog import (
     put_products,
     refusal,
 )
-from shop_server import FakeTables, running_shop
+from shop.server import FakeTables, running_shop
 
 from dynamo_protos.shop import (
     catalog_pb2,

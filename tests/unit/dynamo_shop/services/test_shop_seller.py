@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_backoffice import BackOffice, back_office
-from shop_store import Fault, MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.backoffice import BackOffice, back_office
+from shop.store import Fault, MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import order_pb2

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 
 from dynamo_protos.shop import session_pb2
 from dynamo_shop.runtime.service import ServiceHost

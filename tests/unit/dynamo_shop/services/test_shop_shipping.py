@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 from aiohttp import test_utils, web
-from shop_backoffice import wait_until
-from shop_server import running_shop
+from shop.backoffice import wait_until
+from shop.server import running_shop
 
 from dynamo_protos.shop import (
     common_pb2,

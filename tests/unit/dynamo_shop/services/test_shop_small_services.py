@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from aiosmtpd.smtp import SMTP
-from shop_server import running_shop
+from shop.server import running_shop
 
 from dynamo_protos.shop import (
     ads_pb2,

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 from aiosmtpd.smtp import SMTP, AuthResult
-from cluster_process import until
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from shop_payment_stack import euros
-from shop_server import running_shop
+from processes.cluster_process import until
+from shop.payment_stack import euros
+from shop.server import running_shop
 
 from dynamo_protos.shop import email_pb2, email_pb2_grpc, order_pb2
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed

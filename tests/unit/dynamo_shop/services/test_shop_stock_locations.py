@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_backoffice import BackOffice, back_office, build_lines, wait_until
-from shop_store import Fault
+from shop.backoffice import BackOffice, back_office, build_lines, wait_until
+from shop.store import Fault
 
 from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.errors import LimitExceeded

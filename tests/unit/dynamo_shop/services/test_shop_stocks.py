@@ -6,8 +6,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_store import MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.store import MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.runtime.service import ServiceHost

@@ -11,10 +11,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_backoffice import wait_until
-from shop_payment_stack import card_of, state_of
-from shop_server import FakeTables, running_shop
-from stripe_stand_in import (
+from shop.backoffice import wait_until
+from shop.payment_stack import card_of, state_of
+from shop.server import FakeTables, running_shop
+from shop.stripe_stand_in import (
     CHALLENGED,
     DECLINED,
     GOOD,

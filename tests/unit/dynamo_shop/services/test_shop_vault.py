@@ -12,7 +12,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_server import FakeTables, Shop, running_shop
+from shop.server import FakeTables, Shop, running_shop
 
 from dynamo.wire.rpc import call
 from dynamo_client import MSGPACK

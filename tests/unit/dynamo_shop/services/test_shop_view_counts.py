@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from shop_catalog import background_work, eventually
-from shop_server import FakeTables, running_shop
-from shop_store import Fault, no_faults
+from shop.catalog import background_work, eventually
+from shop.server import FakeTables, running_shop
+from shop.store import Fault, no_faults
 
 from dynamo_protos.shop import clickstream_pb2 as pb
 from dynamo_protos.shop import clickstream_pb2_grpc, events_pb2, events_pb2_grpc

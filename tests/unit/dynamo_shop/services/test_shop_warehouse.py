@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop_backoffice import BackOffice, back_office, build_lines
+from shop.backoffice import BackOffice, back_office, build_lines
 
 from dynamo_protos.shop.common_pb2 import Address
 from dynamo_protos.shop.warehouse_pb2 import (

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_store import Fault, MemoryStore, no_faults
+from shop.store import Fault, MemoryStore, no_faults
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, common_pb2, inventory_pb2, session_pb2

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 
 from dynamo_shop.store.paging import query_matching, scan_matching
 from dynamo_shop.util.deadline import Deadline

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from shop_store import Fault, MemoryStore
-from virtual_loop import run_virtually
+from shop.store import Fault, MemoryStore
+from timing.virtual_loop import run_virtually
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import cart_pb2, common_pb2, inventory_pb2

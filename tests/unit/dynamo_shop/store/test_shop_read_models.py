@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 
 from dynamo_protos.shop import order_pb2
 from dynamo_shop.cli.rebuild import rebuild_all, verify_all

@@ -1,8 +1,8 @@
 """Where the shop's tables go, and how its copies of settings cope with distance."""
 
 import pytest
-from shop_store import FAILURE
-from virtual_loop import passing, run_virtually
+from shop.store import FAILURE
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import QuorumNotReached
 from dynamo_shop.store.isolation import Isolation, RegionIsolated

@@ -4,8 +4,8 @@ import asyncio
 from typing import Any
 
 import pytest
-from shop_store import MemoryStore
-from virtual_loop import passing, run_virtually
+from shop.store import MemoryStore
+from timing.virtual_loop import passing, run_virtually
 
 from dynamo_client import PermissionDenied
 from dynamo_shop.domain.errors import Busy

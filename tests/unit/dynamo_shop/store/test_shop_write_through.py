@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import money, product, put_products
-from shop_gateway import running_gateway
-from shop_server import FakeTables, running_shop
-from shop_store import MemoryStore
+from shop.catalog import money, product, put_products
+from shop.gateway import running_gateway
+from shop.server import FakeTables, running_shop
+from shop.store import MemoryStore
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_protos.shop import session_pb2 as pb

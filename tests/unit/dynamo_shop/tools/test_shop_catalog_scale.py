@@ -8,9 +8,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop_backoffice import BackOffice, back_office, build_lines, wait_until
-from shop_catalog import product
-from shop_store import Fault, no_faults
+from shop.backoffice import BackOffice, back_office, build_lines, wait_until
+from shop.catalog import product
+from shop.store import Fault, no_faults
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.services.inventory import indexer, levels

@@ -8,8 +8,8 @@ from random import Random
 
 import openpyxl
 import pytest
-from shop_catalog import money, product
-from shop_imports import Merchant, running_merchant
+from shop.catalog import money, product
+from shop.imports import Merchant, running_merchant
 
 from dynamo_shop.tools.importer.loading import ProductLoader
 

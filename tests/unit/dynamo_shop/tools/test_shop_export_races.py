@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_imports import Merchant, Result, running_merchant
+from shop.imports import Merchant, Result, running_merchant
 
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.tools.importer import loading

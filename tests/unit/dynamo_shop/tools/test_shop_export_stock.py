@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop_imports import Merchant, running_merchant
+from shop.imports import Merchant, running_merchant
 
 
 @pytest.fixture

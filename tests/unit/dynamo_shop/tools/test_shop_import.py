@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import hold_in_lists, money, product
-from shop_server import FakeTables, running_shop
+from shop.catalog import hold_in_lists, money, product
+from shop.server import FakeTables, running_shop
 from typer.testing import CliRunner
 
 from dynamo_protos.shop import catalog_pb2, inventory_pb2, inventory_pb2_grpc

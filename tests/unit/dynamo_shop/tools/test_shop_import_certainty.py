@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop_imports import Merchant, running_merchant
+from shop.imports import Merchant, running_merchant
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.tools.importer.files import read_product_file

@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import httpx
 import pytest
-from shop_catalog import money, product
-from shop_server import FakeTables
+from shop.catalog import money, product
+from shop.server import FakeTables
 
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
 from dynamo_shop.domain.errors import NotFound, PeerFailed

@@ -7,7 +7,7 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
-from shop_catalog import hold_in_lists
+from shop.catalog import hold_in_lists
 from typer.testing import CliRunner
 
 from dynamo_shop.cli.commands import app

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop_catalog import product, put_products
-from shop_imports import Merchant, running_merchant
-from shop_server import FakeTables, running_shop
+from shop.catalog import product, put_products
+from shop.imports import Merchant, running_merchant
+from shop.server import FakeTables, running_shop
 from typer.testing import CliRunner
 
 from dynamo_shop.cli.commands import app

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_catalog import product
-from shop_imports import Merchant, running_merchant
-from shop_store import Fault
+from shop.catalog import product
+from shop.imports import Merchant, running_merchant
+from shop.store import Fault
 
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.tools.importer import batching, loading

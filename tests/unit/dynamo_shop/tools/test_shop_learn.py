@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_store import FAILURE, MemoryStore
+from shop.store import FAILURE, MemoryStore
 from typer.testing import CliRunner
 
 from dynamo_client import OutcomeUnknown

@@ -8,7 +8,7 @@ from typing import Any
 
 import pyarrow.parquet as pq
 import pytest
-from shop_store import MemoryStore
+from shop.store import MemoryStore
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure

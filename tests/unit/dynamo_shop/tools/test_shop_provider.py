@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 import pytest
 import pytest_asyncio
-from shop_server import Shop, running_shop
+from shop.server import Shop, running_shop
 
 from dynamo_protos.shop import common_pb2, provider_pb2, provider_pb2_grpc
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, Indeterminate

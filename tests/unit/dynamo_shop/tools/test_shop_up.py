@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_simulation import SimulatedShop
+from shop.simulation import SimulatedShop
+from timing.virtual_loop import run_virtually
 from typer.testing import CliRunner
-from virtual_loop import run_virtually
 
 from dynamo.toolkit.process.programs import Program
 from dynamo_protos.shop import catalog_pb2, inventory_pb2

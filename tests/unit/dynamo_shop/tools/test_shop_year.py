@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop_server import whole_shop
+from shop.server import whole_shop
 
 from dynamo_bench.harness.retail.accounts import ANONYMOUS, Line, Order, parse_orders
 from dynamo_bench.harness.retail.dataset import read_rows

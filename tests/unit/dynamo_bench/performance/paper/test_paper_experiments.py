@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 
 import pytest
-from fake_table import FakeItem, FakeTable
+from fakes.table import FakeItem, FakeTable
 
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.performance.paper import background, buffering, coordination, versions

@@ -1,7 +1,7 @@
 """The cart replay writes each line exactly once and detects lost or duplicated lines."""
 
 import pytest
-from fake_table import FakeDatabase, FakeTable
+from fakes.table import FakeDatabase, FakeTable
 
 from dynamo_bench.harness.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
 from dynamo_bench.performance.retail.replay import (

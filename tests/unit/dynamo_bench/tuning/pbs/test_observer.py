@@ -6,7 +6,7 @@ from random import Random
 
 import numpy as np
 import pytest
-from records import record
+from samples.records import record
 
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.kv import GET, GET_RESPONSE, PUT, PUT_RESPONSE

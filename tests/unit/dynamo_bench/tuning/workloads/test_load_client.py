@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from fake_table import FakeTable
+from fakes.table import FakeTable
 
 from dynamo_bench.harness.workloads.actions import Action
 from dynamo_bench.tuning.workloads.driver import merge_measurements

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from bench_samples import run_bench
+from samples.bench_samples import run_bench
 
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo_bench.harness.workloads.actions import Action, generate_actions

@@ -1,0 +1,1 @@
+"""Nodes and clusters that run inside the test's process, mostly in memory."""

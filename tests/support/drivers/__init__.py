@@ -1,0 +1,1 @@
+"""Clients, workloads and checks that use the product through one of its interfaces."""

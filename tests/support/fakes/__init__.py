@@ -1,0 +1,1 @@
+"""Replacements for a cluster, an AWS service, a disk, a network or a part of a node."""

@@ -1,0 +1,1 @@
+"""The pytest plugins and settings that select, order and report the tests."""

@@ -1,0 +1,1 @@
+"""Start and control real processes: nodes, gateways, web servers and earlier releases."""

@@ -1,0 +1,1 @@
+"""Sample records, messages, items and benchmark results."""

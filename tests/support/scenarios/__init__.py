@@ -1,0 +1,1 @@
+"""Seeded simulations and exhaustive searches, each with its workload and its checks."""

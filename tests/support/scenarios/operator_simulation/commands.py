@@ -1,0 +1,122 @@
+"""An operator who runs each command's dry run first, and notes what it announces."""
+
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from dynamo.errors import DynamoError
+from dynamo.messages.admin.codec import encode_command
+from dynamo.messages.admin.commands import CancelChange, LeaveNode, NewNode, ReplaceNode, SetHosts
+from dynamo.model.workers import index_of
+from dynamo.testing.cluster.cluster import Cluster
+from dynamo.toolkit.health.diagnosis import diagnose
+from dynamo_client import Database, connect
+from dynamo_client.cli.cluster_report import fetch_cluster
+from dynamo_client.cli.member_change import commit, force
+from dynamo_client.cli.member_plan import show_plan
+from scenarios.operator_simulation.properties import Properties
+
+TIMEOUT_MS = 1000
+
+
+class Operator:
+    def __init__(self, cluster: Cluster, properties: Properties, counts: Counter[str]) -> None:
+        self._cluster, self._properties, self._counts = cluster, properties, counts
+        self.successors: set[str] = set()
+        """The nodes that `doctor` has had the operator start."""
+
+    def list_spares(self) -> list[str]:
+        return [
+            name
+            for name, machine in self._cluster.machines.items()
+            if not (machine.is_dead or index_of(name) or name in self._cluster.topology.members)
+        ]
+
+    def describe_node(self, name: str, weight: float = 1.0) -> NewNode:
+        node = self._cluster.config.node(name)
+        return NewNode(name, name, "", weight, node.address, node.port)
+
+    async def commit(self, command) -> None:
+        with suppress(DynamoError):
+            async with self._connect() as db:
+                if not isinstance(command, CancelChange):
+                    plan = await show_plan(db, command)
+                    self._properties.may_end.update(plan.json["endangered_streams"])
+                    self._properties.may_lose |= self._find_tables(plan.notes, "every copy")
+                result = await commit(db, *encode_command(command), None, False)
+                self._note(command.action, result.json["verdict"], result.json["text"])
+
+    async def force(self, names: Sequence[str]) -> None:
+        with suppress(DynamoError):
+            async with self._connect() as db:
+                if "effects" not in (dry_run := await force(db, names, yes=False)).json:
+                    return
+                properties, lines = self._properties, dry_run.lines
+                properties.may_lose |= self._find_tables(lines, "lose")
+                properties.may_rewind |= self._find_tables(lines, "change streams end")
+                properties.may_end |= self._find_tables(lines, "change streams")
+                result = await force(db, names, yes=True)
+                outcome = next(
+                    (line for line in lines if line.startswith("the change ")), "no change"
+                )
+                self._note(f"force, {outcome.partition(':')[0]}", result.json.get("verdict"), lines)
+
+    async def list_problems(self) -> list[str]:
+        """Return what `doctor` warns of, with its remedies."""
+        try:
+            async with self._connect() as db:
+                findings = diagnose(await fetch_cluster(db)).findings
+        except DynamoError as error:
+            return [repr(error)]
+        # Simulated nodes do not report their hosts' vitals, like those of an old release.
+        found = [at for check, at in findings if at.severity != "note" and check != "versions"]
+        return [f"{at.problem}: {at.remedy}" for at in found if "table alter" not in at.remedy]
+
+    async def follow(self, problems: list[str]) -> None:
+        """Run the commands of the first problem that has any."""
+        self._cluster.world.note(f"doctor: {problems}")
+        prescriptions = (re.findall(r"`dynamo member (?:commit )?(.+?)`", at) for at in problems)
+        for words in next(filter(None, prescriptions), []):
+            self._counts[f"prescribed commands: {words.split()[0]}"] += 1
+            match words.split():
+                case ["force", *names]:
+                    await self.force(names)
+                case ["cancel"]:
+                    await self.commit(CancelChange())
+                case ["leave", name]:
+                    await self.commit(LeaveNode(name))
+                case ["replace", name, "NEW", *_]:
+                    await self._replace(name)
+                case ["hosts"]:
+                    await self.commit(SetHosts(()))
+                case _:
+                    raise AssertionError(f"unknown prescription {words}")
+
+    async def _replace(self, dead: str) -> None:
+        """Without a spare, the new host takes the dead node's name."""
+        successor, *_ = *self.list_spares(), dead
+        self.successors.add(successor)
+        if successor != dead:
+            await self.commit(ReplaceNode(dead, self.describe_node(successor)))
+            return
+        for worker in self._cluster.config.node(dead).list_workers():
+            self._cluster.machines[worker.name].is_dead = False
+            self._cluster.machines[worker.name].start()
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[Database]:
+        cluster = self._cluster
+        running = [name for name in cluster.topology.members if cluster.accepting(name)]
+        newest = sorted(running, key=lambda name: -cluster.accepting(name).core.epoch)
+        seeds = [cluster.config.node(name).seed for name in newest or cluster.topology.members]
+        async with connect(seeds[0], timeout_ms=TIMEOUT_MS) as db:
+            yield db
+
+    def _find_tables(self, lines: Sequence[str], effect: str) -> set[str]:
+        words = {word for line in lines if effect in line for word in re.findall(r"\w+", line)}
+        return words & {table.name for table in self._cluster.config.tables}
+
+    def _note(self, command: str, verdict: str, text: object) -> None:
+        self._cluster.world.note(f"operator: {command} {verdict}: {text}")
+        self._counts[f"operator: {command}"] += verdict == "won"

@@ -1,0 +1,1 @@
+"""Simulated clusters and regions that a test scripts, usually through the real client."""
