@@ -5,7 +5,7 @@
 Invariant: a read of R owners can miss a write only while R owners have not confirmed it. The time
 until then is an upper bound for every reader. It needs one clock and no further message. An owner
 without a link does not count, since it is down or reports that it is catching up
-(design/security.md#catching-up).
+(design/requests.md#catching-up).
 
 The bound is pessimistic in three ways:
 
@@ -17,7 +17,7 @@ The bound is pessimistic in three ways:
 The "stale after a write" figure leaves out owners that are down or cut off, and partitions that are
 moving to other nodes.
 
-See design/security.md#measured-staleness.
+See design/requests.md#measured-staleness.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Decides in which tables this node is catching up (design/security.md#catching-up).
+"""Decides in which tables this node is catching up (design/requests.md#catching-up).
 
 An acknowledged write is on W owners, so a node that has merged the data of all but W - 1 co-owners
 has it. A merge counts if it began after their link opened, and after the last write that this node

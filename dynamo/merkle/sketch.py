@@ -11,7 +11,7 @@ A sketch is only a hint. Repair scans a leaf that has no solution, or that its s
 Solving fails if two differing items share a leaf, a key exceeds 4,096 bytes, or the equations have
 no unique solution. The chance of the last is one in 65,536 for one key, and one in 16 for twelve.
 
-See design/storage.md#finding-missed-writes.
+See design/repair.md#finding-missed-writes.
 """
 
 import struct

@@ -2,7 +2,7 @@
 
 The samples have unequal weights, so their Wilson interval uses the effective sample size.
 
-See design/security.md#measured-staleness.
+See design/requests.md#measured-staleness.
 """
 
 from collections.abc import Sequence

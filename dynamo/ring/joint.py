@@ -167,7 +167,7 @@ class Rings:
         With R + W <= N, none of them need have a write, so all must be current. Otherwise only a
         write to fallback nodes can have bypassed them all, and one current owner has it.
 
-        See design/security.md#catching-up.
+        See design/requests.md#catching-up.
         """
         if r + table.w <= table.n:
             return r

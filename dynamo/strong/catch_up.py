@@ -9,7 +9,7 @@ this node asked for it can therefore have been collected only by a removal here 
 That fails if the co-owner's disk was rolled back. A value that is absent here and below the floor
 is therefore not copied. A round decides whether it was missed or collected (`ballot_round`).
 
-See design/storage.md#repair-of-strong-items.
+See design/repair.md#repair-of-strong-items.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Which owners a read avoids because they are catching up (design/security.md#catching-up).
+"""Which owners a read avoids because they are catching up (design/requests.md#catching-up).
 
 Invariant: any R of the owners that a read does not avoid include as many current ones as
 `Rings.count_current_needed` requires. A read that needs fewer than R avoids none if it can reach

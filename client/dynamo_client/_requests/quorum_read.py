@@ -348,7 +348,7 @@ class ReplicaRead:
 
 
 class AllOwnersRead(ReplicaRead):
-    """Asks all owners for their records, because none is current (design/security.md#catching-up).
+    """Asks all owners for their records, because none is current (design/requests.md#catching-up).
 
     R answers suffice once the others have refused or are overdue. A coordinator is no substitute:
     after its restart, it may have no link yet to the only owner that has a write.

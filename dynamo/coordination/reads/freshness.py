@@ -1,4 +1,4 @@
-"""Keeps reads from relying on an owner that is catching up (design/security.md#catching-up).
+"""Keeps reads from relying on an owner that is catching up (design/requests.md#catching-up).
 
 A read is *partial* if an acknowledged write can have bypassed all of its R owners.
 

@@ -1,4 +1,4 @@
-"""The Merkle trees of the registers of strong tables (design/storage.md#repair-of-strong-items).
+"""The Merkle trees of the registers of strong tables (design/repair.md#repair-of-strong-items).
 
 Registers are stored under a prefix. Their trees, and the passes that compare those, use item keys.
 """

@@ -3,7 +3,7 @@
 A node pulls from each local co-owner once per interval, and sooner after a link opens or a
 difference is found. It skips its pass if the co-owner's has just found everything equal. A node
 with large trees also pulls soon after it refuses a write, while that is still in its peers' change
-index (design/storage.md#finding-missed-writes).
+index (design/repair.md#finding-missed-writes).
 
 A node that fetches a backlog from one local co-owner postpones its passes with the others and
 declines theirs, which would all find the same differences.

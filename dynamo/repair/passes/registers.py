@@ -1,4 +1,4 @@
-"""Passes over the registers of strong tables (design/storage.md#repair-of-strong-items).
+"""Passes over the registers of strong tables (design/repair.md#repair-of-strong-items).
 
 A node pulls from every co-owner, in its own region too, and copies the registers that have a higher
 ballot there. No round runs for an item in use, so a pass competes with no writer and ends under any

@@ -47,7 +47,7 @@ def simulate_client(
     sloppy: bool,
     catching_up: Collection[int] = (),
 ) -> Trials:
-    """Owners that are catching up take writes, but no reads (design/security.md#catching-up)."""
+    """Owners that are catching up take writes, but no reads (design/requests.md#catching-up)."""
     random = np.random.default_rng(1)
     partitions = random.integers(len(model.owners), size=trials)
     replicas = np.array(model.owners)[partitions].T

@@ -59,7 +59,7 @@ class SurvivalAnalysis:
         """Return whether each item still has an owner that is not catching up after any loss.
 
         With fallback nodes, none is current after half of them were lost
-        (design/security.md#catching-up).
+        (design/requests.md#catching-up).
         """
         (count, unit), rings, table = tolerance, self._cluster.rings, self._place(table)
         if not rings.has_fallbacks(table):
