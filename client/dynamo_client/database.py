@@ -43,6 +43,7 @@ from dynamo.wire.tracing import describe_missing_extra, is_installed
 from dynamo_client._cluster.calls import CLOSED, Calls
 from dynamo_client._cluster.clock import FUTURE_MS, ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.discovery import catch_up, fetch_first_view, wait_for_dials
 from dynamo_client._cluster.failover import RegionMonitor
 from dynamo_client._cluster.listed_regions import check_listed_regions
@@ -69,7 +70,6 @@ from dynamo_client._requests.mapping_names import (
     find_strong_name,
 )
 from dynamo_client._requests.region_admin import change_regions, describe_nodes, require_unreachable
-from dynamo_client._requests.single import DirectCall
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client._runtime.event_loop import find_green_selector_module

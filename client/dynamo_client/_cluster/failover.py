@@ -20,9 +20,9 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.region_health import REGION_HEALTH, REGION_PROBE, RegionHealth
 from dynamo.model.effective_tables import NO_SLOT
 from dynamo.ring.ring import Region
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.single import DirectCall
 
 PROBE_S = 0.5
 """How often one node of the region in use is probed. Raising it delays a failover."""

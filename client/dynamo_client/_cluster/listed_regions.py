@@ -10,11 +10,11 @@ from contextlib import suppress
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.toolkit.process.tasks import cancel_and_wait
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.discovery import catch_up, dial_other_seeds
 from dynamo_client._cluster.failover import PROBED_MAX
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
-from dynamo_client._requests.single import DirectCall
 
 
 async def check_listed_regions(router: Router, timeout_ms: int) -> None:

@@ -19,6 +19,7 @@ from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
 from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.pauses import TICK_MS
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.rediscovery import rediscover
@@ -27,7 +28,6 @@ from dynamo_client._cluster.relays import Relays
 from dynamo_client._cluster.slow_nodes import SlowNodeMonitor
 from dynamo_client._cluster.table_history import TableHistory
 from dynamo_client._cluster.view import View, parse_view
-from dynamo_client._requests.single import DirectCall
 
 EAGER_MAX = 16
 """A ring or local region up to this size is fully connected at once; a larger one on demand."""

@@ -15,8 +15,8 @@ from dynamo.protocol import V_FITNESS_PROBES
 from dynamo.ring import Ring
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Calls
 from dynamo_client._cluster.connections import ConnectionPool
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._requests.single import DirectCall
 
 log = logging.getLogger("dynamo_client")
 

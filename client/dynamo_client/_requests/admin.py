@@ -44,9 +44,9 @@ from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.errors import TableExists
 from dynamo.util.builtin_types import is_number, to_builtin
 from dynamo.wire.frames import pack_message
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.router import NO_NODE, Router
 from dynamo_client._requests.codec_checks import name_format
-from dynamo_client._requests.single import DirectCall
 
 MEMBER_ATTEMPT_MS = 1000.0
 """A membership command is not repeated with less time left, which could leave its outcome open."""

@@ -17,9 +17,9 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import decode_register
+from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
-from dynamo_client._requests.single import DirectCall
 
 
 async def read_register_expiry(

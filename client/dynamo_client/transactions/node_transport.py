@@ -16,10 +16,10 @@ from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.service import requests
 from dynamo.transactions.service.wire import pack_request, unpack_reply
 from dynamo.transactions.storage.layout import name_items, shorten_key
+from dynamo_client._cluster.direct_call import DirectCall, WatchedCall
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.statuses import find_active_protocol
-from dynamo_client._requests.single import DirectCall, WatchedCall
 
 IDENTITY_MS = 10_000.0
 """How long the user's grants are trusted to choose between the service and the client's engine."""

@@ -10,7 +10,7 @@ from dynamo.protocol import PROTOCOL_15, PROTOCOL_16
 from dynamo.testing.cluster.network import Connection
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, Unavailable
-from dynamo_client._requests.single import EXPIRY_MS
+from dynamo_client._cluster.direct_call import EXPIRY_MS
 
 pytestmark = pytest.mark.slow
 

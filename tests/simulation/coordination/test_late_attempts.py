@@ -8,7 +8,8 @@ from scenarios.late_attempts.names import list_requests
 from scenarios.late_attempts.schedule import Case, find_changes
 
 from dynamo.coordination import deadlines
-from dynamo_client._requests import admin, single
+from dynamo_client._cluster.direct_call import DirectCall
+from dynamo_client._requests import admin
 from dynamo_client.backups.restoring import restore_control
 
 DATA_CASES = [*items.CASES, *tables.CASES, *members.CASES, *backups.CASES]
@@ -97,5 +98,5 @@ def test_an_ignored_expiry_is_detected(
 def test_a_retry_before_the_expiry_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(single.DirectCall, "_expires_at_ms", property(lambda _: 0, lambda *_: None))
+    monkeypatch.setattr(DirectCall, "_expires_at_ms", property(lambda _: 0, lambda *_: None))
     assert run_first_case("grant", tmp_path)

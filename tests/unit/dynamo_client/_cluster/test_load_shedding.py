@@ -12,7 +12,7 @@ from timing.virtual_loop import passing, run_virtually
 from dynamo.errors import Code, Failure, Overloaded
 from dynamo_client._cluster.admission import SHED
 from dynamo_client._cluster.calls import EARLY_REJECTIONS_MAX, Calls
-from dynamo_client._requests.single import DirectCall
+from dynamo_client._cluster.direct_call import DirectCall
 
 CAPACITY_PER_MS = 2
 TIMEOUT_MS = 1000.0

@@ -8,7 +8,7 @@ import pytest
 from dynamo.errors import Code
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._requests.single import DirectCall
+from dynamo_client._cluster.direct_call import DirectCall
 
 
 class ManualScheduler:
