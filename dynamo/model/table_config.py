@@ -4,6 +4,7 @@
 configuration. Field docstrings generate docs/reference/configuration.md.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields
 from functools import cached_property
@@ -220,6 +221,9 @@ class TableConfig:
         except ValueError as error:
             reraise_interrupt(error)
             raise ConfigError(path, str(error)) from None
+        # Epochs carry the text, and earlier releases parse only this form.
+        if not re.fullmatch(r"[1-9]\d{0,8}[smhd]", ttl):
+            raise ConfigError(path, f"{ttl!r} must be a whole number of s, m, h or d, such as 90s")
 
     @cached_property
     def ttl_ms(self) -> int:

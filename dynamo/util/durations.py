@@ -1,4 +1,4 @@
-"""Parse TTLs such as `90s`, `15m`, `12h` and `30d`."""
+"""Parse durations such as `500ms`, `1.5s`, `15m`, `15min`, `12h` and `30d`."""
 
 import re
 
@@ -6,14 +6,18 @@ TTL_MS_MIN = 1_000
 """Clock skew would dominate a shorter TTL."""
 TTL_MS_MAX = 100 * 365 * 86_400_000
 
-_DURATION = re.compile(r"([1-9]\d{0,8})(s|m|h|d)")
-_UNITS_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_DURATION = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(us|ms|s|m|min|h|d)")
+_UNITS_MS = {"us": 1e-3, "ms": 1, "s": 1e3, "m": 60e3, "min": 60e3, "h": 3600e3, "d": 86_400e3}
+
+
+def parse_ms(text: object) -> float | None:
+    """Return the duration in ms, or None if it is malformed."""
+    match = _DURATION.fullmatch(text) if isinstance(text, str) else None
+    return float(match[1]) * _UNITS_MS[match[2]] if match else None
 
 
 def duration_ms(text: str) -> int:
-    """Return the duration in ms. Raises ValueError if it is malformed or over 100 years."""
-    match = _DURATION.fullmatch(text) if isinstance(text, str) else None
-    ms = 0 if match is None else int(match[1]) * _UNITS_MS[match[2]]
-    if not TTL_MS_MIN <= ms <= TTL_MS_MAX:
+    """Return the duration in ms. Raises ValueError unless it is between 1 s and 100 years."""
+    if not TTL_MS_MIN <= (ms := parse_ms(text) or 0) <= TTL_MS_MAX:
         raise ValueError(f"{text!r} must be a length of time such as 90s, 15m, 12h or 30d")
-    return ms
+    return round(ms)

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable, Iterator
 from math import ceil, inf, isnan
 from typing import NamedTuple
 
+from dynamo.util.durations import parse_ms
 from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.names import ZONES
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.traffic import TrafficSummary
 
-MS = {"us": 0.001, "ms": 1.0, "s": 1000.0, "min": 60_000.0}
 UNITS = ("node", "host", "zone", "region")
 FAULT_OF = {"node": "node-down", "host": "node-down", "zone": "zone-cut"}
 FAILED_MAX = 0.001
@@ -109,15 +109,9 @@ class Requirements(NamedTuple):
 
 def parse_duration_ms(text: str) -> float:
     """Parse `10ms` or `1.5s`."""
-    if text == "0":
-        return 0.0
-    match = re.fullmatch(r"([0-9.]+)(us|ms|s|min)", text)
-    try:
-        if match:
-            return float(match[1]) * MS[match[2]]
-    except ValueError:
-        pass
-    raise BadRequirement(f"{text!r} is not a duration such as 10ms or 1.5s")
+    if (ms := 0.0 if text == "0" else parse_ms(text)) is None:
+        raise BadRequirement(f"{text!r} is not a duration such as 10ms or 1.5s")
+    return ms
 
 
 def parse_staleness(text: str) -> StalenessLimit:

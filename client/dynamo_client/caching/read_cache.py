@@ -1,19 +1,19 @@
 """A read cache's settings, counters and entries."""
 
-import re
 from collections import OrderedDict
 from collections.abc import Callable
 from datetime import timedelta
+from math import inf
 from typing import Any, NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
 from dynamo.errors import InvalidRequest
 from dynamo.util.builtin_types import is_integer
+from dynamo.util.durations import parse_ms
 from dynamo_client.caching.own_writes import WriteMark
 
 ENTRY_OVERHEAD_BYTES = 700
 """The approximate size of the Python objects of one entry."""
-_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 CacheKey: TypeAlias = tuple[int | str, bool, bytes, bytes]
 """The table's id, whether it was opened with `strict`, the key and the sort key."""
@@ -121,10 +121,9 @@ def check_cache(cache: object) -> None:
 
 
 def _parse_age_ms(age: object) -> float:
-    if isinstance(age, timedelta) and age > timedelta(0):
-        return age / timedelta(milliseconds=1)
-    if isinstance(age, str) and (match := re.fullmatch(r"([1-9]\d{0,11})(ms|[smhd])", age)):
-        return int(match[1]) * _UNITS_MS[match[2]]
+    age_ms = age / timedelta(milliseconds=1) if isinstance(age, timedelta) else parse_ms(age)
+    if age_ms is not None and 0 < age_ms < inf:
+        return age_ms
     raise InvalidRequest(
         f"max_age must be a positive timedelta or such as `500ms` or `5s`, not {age!r:.100}"
     )
