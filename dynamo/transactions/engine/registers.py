@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, UnknownTable
+from dynamo.operations.backoff import Backoff as BaseBackoff
 from dynamo.toolkit.process import offload
 from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
@@ -65,19 +66,18 @@ class EnvelopeFull(Exception):
         self.envelope = envelope
 
 
-class Backoff:
-    """Jittered exponential pauses between the attempts of one operation."""
+class Backoff(BaseBackoff):
+    """Pauses between the attempts of one operation on a contended item, until its deadline."""
 
     def __init__(self, store: Store, deadline_ms: float) -> None:
-        self._store, self._deadline_ms, self._pause_ms = store, deadline_ms, PAUSE_MS_MIN
+        super().__init__(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        self._store, self._deadline_ms = store, deadline_ms
 
     async def wait(self) -> bool:
         """Pause, or return False if too little time is left for another attempt."""
-        if self._store.now_ms() + 2 * self._pause_ms >= self._deadline_ms:
-            return False
-        await asyncio.sleep(self._store.random.uniform(0, self._pause_ms) / 1000)
-        self._pause_ms = min(2 * self._pause_ms, PAUSE_MS_MAX)
-        return True
+        if has_time := self._store.now_ms() + 2 * self.pause_ms < self._deadline_ms:
+            await asyncio.sleep(self.draw_s(self._store.random, share_min=0.0))
+        return has_time
 
 
 class _Request(NamedTuple):
