@@ -7,6 +7,7 @@ The core does no I/O: `NodeCore.handle(event, now)` returns a list of effects.
     records, crdt    an item's siblings and their merge; counters, sets and maps
     merkle, due      hash trees for anti-entropy; the index of expiry times
     messages         wire messages, events and effects
+    exchanges        runs tasks that ask peers and wait for their replies
     coordination     sloppy quorums: puts, gets and read repair
     replica          one owner's copy of an item
     repair           hinted handoff, anti-entropy and tombstone GC

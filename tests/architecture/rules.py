@@ -39,7 +39,7 @@ LAYERS: dict[int, tuple[str, ...]] = {
         "util",
     ),
     1: ("ring", "records", "merkle", "crdt", "due"),
-    2: ("messages", "component", "due_job", "pacing", "ports"),
+    2: ("messages", "component", "due_job", "exchanges", "pacing", "ports"),
     3: ("coordination", "membership", "regions", "repair", "replica", "security", "strong"),
     4: ("kernel",),
     5: ("toolkit", "encryption", "storage", "wire", "codecs", "operations", "transactions"),
