@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 import httpx
 import pytest
 from deploy_files import ROOT
-from shop.catalog import eventually
+from timing.polling import eventually
 from websockets.asyncio.client import connect
 
 from dynamo.wire.certificates import CertificateDirectory

@@ -16,10 +16,11 @@ from urllib.request import urlopen
 
 import openpyxl
 import pytest
-from drivers.ddb_clients import create_client, create_table, poll, wire
+from drivers.ddb_clients import create_client, create_table, wire
 from installation import ROOT, SOURCES, TIMEOUT_S, Installation, build_and_unpack
 from processes.cluster_process import free_port
 from processes.web_server import fetch, fetch_many, kill_holder, process_group, read_log, wait_for
+from timing.polling import poll
 
 from dynamo_bench.shop.process import FIRST_NODE, PORT_GROUPS, PORTS_EACH, free_base_port
 

@@ -8,7 +8,8 @@ import sys
 from itertools import cycle
 from pathlib import Path
 
-from drivers.ddb_clients import build_index, create_client, create_table, placeholders, poll, wire
+from drivers.ddb_clients import build_index, create_client, create_table, placeholders, wire
+from timing.polling import poll
 
 is_stopping = Path("stop").exists
 ROUNDS_MAX = 100_000

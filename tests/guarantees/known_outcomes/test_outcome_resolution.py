@@ -12,7 +12,8 @@ from time import monotonic
 import pytest
 from drivers.scraping import until_metrics
 from drivers.verified_load import wait_until_all_serve
-from processes.cluster_process import ClusterProcess, pause, until
+from processes.cluster_process import ClusterProcess, until
+from timing.polling import pause
 
 from dynamo_client import Database, OutcomeUnknown, Unavailable, connect
 

@@ -14,7 +14,8 @@ from random import Random
 from typing import Any
 
 import pytest
-from processes.cluster_process import pause, run
+from processes.cluster_process import run
+from timing.polling import pause
 
 from dynamo.config import TableConfig, builtin
 from dynamo.model.types import TableId

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from processes.cluster_process import pause
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo_bench.chaos import run

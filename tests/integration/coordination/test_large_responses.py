@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 from drivers.frames_client import CLIENT, FramesClient, get, put
-from processes.cluster_process import pause, until
+from processes.cluster_process import until
+from timing.polling import pause
 
 from dynamo.config import builtin
 from dynamo.errors import Code

@@ -12,7 +12,8 @@ import pytest_asyncio
 from drivers.frames_client import CLIENT, FramesClient, get, packed, put
 from drivers.scraping import until_metrics
 from drivers.verified_load import VerifiedLoad, wait_until_all_serve
-from processes.cluster_process import ClusterProcess, pause, until
+from processes.cluster_process import ClusterProcess, until
+from timing.polling import pause
 
 from dynamo.messages.kv import REPLICA_GET, PutResponse, ReplicaGet
 from dynamo.model.keys import item_key

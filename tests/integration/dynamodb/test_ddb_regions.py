@@ -10,17 +10,10 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from botocore.exceptions import ClientError
-from drivers.ddb_clients import (
-    Client,
-    build_index,
-    create_client,
-    create_table,
-    placeholders,
-    poll,
-    wire,
-)
+from drivers.ddb_clients import Client, build_index, create_client, create_table, placeholders, wire
 from processes.cluster_process import ClusterProcess, free_port
 from processes.gateway_process import GatewayProcess
+from timing.polling import poll
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration, pytest.mark.long]
 

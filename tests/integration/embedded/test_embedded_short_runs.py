@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from drivers.ddb_clients import poll
+from timing.polling import poll
 
 from dynamo.storage.offline import read_store
 from dynamo_client.sync import Write, connect

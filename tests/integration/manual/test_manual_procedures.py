@@ -18,7 +18,8 @@ from pathlib import Path
 
 import pytest
 from drivers.verified_load import wait_until_all_serve
-from processes.cluster_process import CLIENT_COMMAND, SMALL_NODE, Program, free_port, pause, until
+from processes.cluster_process import CLIENT_COMMAND, SMALL_NODE, Program, free_port, until
+from timing.polling import pause
 
 from dynamo.config import builtin
 from dynamo.toolkit.process.ports import reserve_port

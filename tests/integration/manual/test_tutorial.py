@@ -12,9 +12,10 @@ from urllib.request import urlopen
 import pytest
 from drivers.browser import open_browser
 from processes import cluster_process
-from processes.cluster_process import SMALL_NODE, Program, free_port, pause, until
+from processes.cluster_process import SMALL_NODE, Program, free_port, until
 from shop.gateway import RECIPIENT
 from shop.storefront_tab import Tab
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo_bench.harness.cluster import free_base_port

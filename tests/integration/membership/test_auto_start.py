@@ -16,10 +16,10 @@ from processes.cluster_process import (
     SMALL_NODE,
     Program,
     free_port,
-    pause,
     run,
     until,
 )
+from timing.polling import pause
 
 from dynamo.config import SecurityConfig, builtin
 from dynamo.encryption.key_file import create_key_file

@@ -14,10 +14,10 @@ from processes.cluster_process import (
     ClusterProcess,
     Program,
     free_port,
-    pause,
     run,
     until,
 )
+from timing.polling import pause
 
 from dynamo_client import Database, connect
 

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 from drivers.frames_client import FramesClient, get, put
 from drivers.scraping import metrics, until_metrics
-from processes.cluster_process import ClusterProcess, pause
+from processes.cluster_process import ClusterProcess
+from timing.polling import pause
 
 from dynamo.messages.kv import (
     STATUS_REQUEST,

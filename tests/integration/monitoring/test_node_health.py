@@ -7,7 +7,8 @@ import aiohttp
 import grpc.aio
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from processes.cluster_process import DEADLINE_S, ClusterProcess, pause
+from processes.cluster_process import DEADLINE_S, ClusterProcess
+from timing.polling import pause
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

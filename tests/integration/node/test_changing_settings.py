@@ -15,8 +15,9 @@ from typing import Any
 import pytest
 import structlog
 from drivers.doctor_checks import Doctor
-from processes.cluster_process import pause, until
+from processes.cluster_process import until
 from structlog.testing import capture_logs
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo.config import (

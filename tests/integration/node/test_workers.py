@@ -10,9 +10,10 @@ from pathlib import Path
 import grpc
 import pytest
 from clusters.secure_cluster import secure_cluster
-from processes.cluster_process import CLIENT_COMMAND, NODE_COMMAND, pause, run, until
+from processes.cluster_process import CLIENT_COMMAND, NODE_COMMAND, run, until
 from processes.worker_cluster import WorkerCluster
 from prometheus_client.parser import text_string_to_metric_families
+from timing.polling import pause
 
 from dynamo.protocol import PROTOCOL_10
 from dynamo_client import connect

@@ -10,7 +10,8 @@ from typing import Any
 
 import aiohttp
 import pytest
-from processes.cluster_process import DEADLINE_S, ClusterProcess, pause, run
+from processes.cluster_process import DEADLINE_S, ClusterProcess, run
+from timing.polling import pause
 
 from dynamo_client import AccessDenied, Tls, connect
 

@@ -8,7 +8,8 @@ import pytest
 from drivers.frames_client import CART, FramesClient
 from drivers.scraping import metrics
 from drivers.verified_load import VerifiedLoad, wait_until_all_serve
-from processes.cluster_process import ClusterProcess, pause, until
+from processes.cluster_process import ClusterProcess, until
+from timing.polling import pause
 
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord
 from dynamo.model.keys import item_key

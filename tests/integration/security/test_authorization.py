@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 import structlog
 from clusters.secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
-from processes.cluster_process import pause
 from structlog.testing import capture_logs
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo.messages.kv import REPLICA_SCAN

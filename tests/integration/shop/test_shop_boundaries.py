@@ -12,10 +12,10 @@ from urllib.request import urlopen
 
 import grpc.aio
 import pytest
-from processes.cluster_process import pause
 from programs import shop_crash
 from shop.canary import CANARY, forms
 from shop.scenario import purchase
+from timing.polling import pause
 
 from dynamo_bench.shop.buyers import PRODUCT, Buyers, Purchase
 from dynamo_bench.shop.calls import Retrier, channel

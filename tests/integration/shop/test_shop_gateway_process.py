@@ -6,7 +6,7 @@ from typing import Any
 
 import httpx
 import pytest
-from shop.catalog import eventually
+from timing.polling import eventually
 from typer.testing import CliRunner, Result
 
 from dynamo_bench.shop.process import ShopProcess

@@ -13,7 +13,8 @@ import grpc
 import grpc.aio
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from processes.cluster_process import DEADLINE_S, ClusterProcess, Program, pause, until
+from processes.cluster_process import DEADLINE_S, ClusterProcess, Program, until
+from timing.polling import pause
 
 from dynamo_client import backups, connect
 from dynamo_protos.shop import (

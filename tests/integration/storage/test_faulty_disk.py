@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from drivers.frames_client import FramesClient, get, packed, put
 from drivers.verified_load import wait_until_all_serve
-from processes.cluster_process import ClusterProcess, Program, pause, until
+from processes.cluster_process import ClusterProcess, Program, until
+from timing.polling import pause
 
 from dynamo.errors import Code
 from dynamo.messages.kv import Failed, PutResponse

@@ -7,7 +7,8 @@ from typing import Any
 
 import grpc
 import pytest
-from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, pause, run
+from processes.cluster_process import CLIENT_COMMAND, ClusterProcess, run
+from timing.polling import pause
 
 from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo_client import Database, connect

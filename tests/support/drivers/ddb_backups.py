@@ -10,8 +10,9 @@ from uuid import uuid4
 import boto3
 import pytest
 from fakes.s3 import FakeS3, fake_s3
+from timing.polling import poll
 
-from drivers.ddb_clients import Client, build_key_schema, build_types, poll
+from drivers.ddb_clients import Client, build_key_schema, build_types
 
 EVERY_TYPE = {
     "pk": {"S": "every type \n'\"é🙂"},

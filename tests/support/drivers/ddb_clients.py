@@ -1,8 +1,6 @@
 """boto3 clients and small builders for tests of the DynamoDB gateway."""
 
-import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from typing import Any
@@ -91,12 +89,3 @@ def refused(code: str, text: str = "") -> Iterator[dict[str, Any]]:
     response.update(caught.value.response)
     assert response["Error"]["Code"] == code, response["Error"]
     assert text in response["Error"].get("Message", "")
-
-
-def poll(probe: Callable[[], Any], timeout_s: float = 60) -> Any:
-    """Return the probe's first true result."""
-    deadline_s = time.monotonic() + timeout_s
-    while not (result := probe()):
-        assert time.monotonic() < deadline_s, "the condition never held"
-        threading.Event().wait(0.05)
-    return result

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-from processes.cluster_process import pause
 from structlog.testing import capture_logs
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo_client.cli import app

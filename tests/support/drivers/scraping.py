@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from urllib.request import urlopen
 
-from processes.cluster_process import pause
+from timing.polling import pause
 
 from dynamo_bench.harness.http import parse_samples
 

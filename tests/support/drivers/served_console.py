@@ -8,7 +8,7 @@ from html.parser import HTMLParser
 from typing import Any
 
 import aiohttp
-from processes.cluster_process import pause
+from timing.polling import pause
 from yarl import URL
 
 from dynamo_node import LocalCluster

@@ -13,7 +13,8 @@ from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Any
 
-from processes.cluster_process import pause, until
+from processes.cluster_process import until
+from timing.polling import pause
 
 from dynamo_client import Database, NoNodeAnswered, OutcomeUnknown, Table, Unavailable, connect
 

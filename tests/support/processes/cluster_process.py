@@ -24,6 +24,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from timing.polling import pause
+
 from dynamo.config import builtin
 from dynamo.toolkit.process.child import python_command
 from dynamo.toolkit.process.ports import find_base_port
@@ -34,7 +36,6 @@ LIFE_S = 150
 DEADLINE_S = 90.0
 """It only ends a hang. On a slow machine, growing a secured cluster takes half a minute."""
 STOP_S = 20.0
-GRAIN_S = 0.02
 PORT_BLOCKS = range(32_400, 21_000, -300)
 """Below the ephemeral port range. Descending, because the benchmarks use the ports below 30,000."""
 
@@ -44,13 +45,6 @@ SMALL_NODE = python_command("programs.small_node")
 """`dynamo-node` with small log segments, which starts faster."""
 CLIENT_COMMAND = python_command("dynamo_client.cli")
 PROGRAMS["programs.small_node"] = PROGRAMS["dynamo_node"]
-
-
-async def pause() -> None:
-    """Wait for one polling interval."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(GRAIN_S):
-            await asyncio.Event().wait()
 
 
 async def until(condition: Callable[[], object], what: str, seconds: float = DEADLINE_S) -> None:

@@ -3,14 +3,14 @@
 import os
 import signal
 import subprocess
-import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 from urllib.request import ProxyHandler, build_opener
+
+from timing.polling import poll
 
 from dynamo_node.embedded.shared.sockets import SOCKET, connect_to
 from dynamo_node.local.cluster_directory import LOCK
@@ -52,13 +52,13 @@ def read_log(directory: Path) -> str:
 
 def wait_for(probe: Callable[[], T]) -> T:
     """Return the probe's first true result. An OSError counts as false."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while True:
+
+    def try_probe() -> T | None:
         with suppress(OSError):
-            if result := probe():
-                return result
-        assert time.monotonic() < deadline_s, "the condition never held"
-        threading.Event().wait(0.05)
+            return probe()
+        return None
+
+    return poll(try_probe, TIMEOUT_S)
 
 
 def fetch(port: int, path: str = "/", body: bytes | None = None) -> str:

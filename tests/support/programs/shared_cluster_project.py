@@ -8,7 +8,8 @@ import time
 from contextlib import closing
 
 import pytest
-from drivers.ddb_clients import create_client, poll
+from drivers.ddb_clients import create_client
+from timing.polling import poll
 
 from dynamo.wire.certificates import CertificateDirectory
 from dynamo_client import connect, sync

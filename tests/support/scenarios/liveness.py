@@ -6,7 +6,7 @@ seed chooses the faulty node, the moments and the keys.
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -27,6 +27,7 @@ from dynamo.testing.cluster.store import SYNC_MS
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import Action, Database, DynamoError, Index, connect
+from scenarios.call_results import check_batch, drain
 
 HEALTHY_MS, FAULT_MS, HEALED_MS = 500.0, 6000.0, 1500.0
 GAP_MS = 20.0
@@ -352,7 +353,7 @@ async def _build_requests(db: Database, restricted: Database) -> dict[str, Reque
         "strong update": lambda key: ledger.update(key, lambda old: (old or 0) + 1),
         "transactional get": orders.get,
         "transactional put": lambda key: orders.put(key, {"shelf": key}),
-        "index query": lambda key: _drain(orders.query_index("by-shelf", key)),
+        "index query": lambda key: drain(orders.query_index("by-shelf", key)),
         "transaction": partial(transact, db),
         "restricted get": served.get,
         "restricted put": lambda key: served.put(key, {"shelf": key}),
@@ -363,27 +364,17 @@ async def _build_requests(db: Database, restricted: Database) -> dict[str, Reque
         requests[f"{table.name} get"] = table.get
         requests[f"{table.name} put"] = lambda key, table=table: table.put(key, 1)
     for name, table in {"cart": cart, "strong": ledger, "transactional": orders}.items():
-        requests[f"{name} query"] = lambda key, table=table: _drain(table.query(key))
-        requests[f"{name} scan"] = lambda key, table=table: _drain(table.scan(limit=SCAN_LIMIT))
+        requests[f"{name} query"] = lambda key, table=table: drain(table.query(key))
+        requests[f"{name} scan"] = lambda key, table=table: drain(table.scan(limit=SCAN_LIMIT))
         requests[f"{name} batch get"] = partial(_get_batch, table)
     for name, table in {"cart": cart, "strong": ledger}.items():
         requests[f"{name} batch put"] = partial(_put_batch, table)
     return requests
 
 
-async def _drain(entries: AsyncIterable[object]) -> object:
-    return [each async for each in entries]
-
-
 async def _get_batch(table: Any, key: str) -> None:
-    _raise_first(await table.batch_get([key + side for side in "xyz"]))
+    await check_batch(table.batch_get([key + side for side in "xyz"]))
 
 
 async def _put_batch(table: Any, key: str) -> None:
-    _raise_first(await table.batch_put([(key + side, 1) for side in "xyz"]))
-
-
-def _raise_first(results: list[object]) -> None:
-    for result in results:
-        if isinstance(result, DynamoError):
-            raise result
+    await check_batch(table.batch_put([(key + side, 1) for side in "xyz"]))

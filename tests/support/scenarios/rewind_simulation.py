@@ -15,8 +15,8 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
-from processes.cluster_process import pause
 from simulator.simulated_loop import Simulation
+from timing.polling import pause
 
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig

@@ -1,7 +1,7 @@
 """Run some services on in-memory tables, with a clock and settings that the test controls."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import Any
@@ -77,17 +77,6 @@ async def back_office(
                 task.cancel()
             await asyncio.gather(*office.tasks, return_exceptions=True)
             await server.stop(0)
-
-
-async def wait_until(check: Callable[[], Awaitable[Any]]) -> Any:
-    """Return the first true result."""
-    loop = asyncio.get_running_loop()
-    async with asyncio.timeout(TIMEOUT_S):
-        while not (result := await check()):
-            tick = asyncio.Event()
-            loop.call_later(0.02, tick.set)
-            await tick.wait()
-    return result
 
 
 def build_lines(**quantities: int) -> list[common_pb2.Line]:

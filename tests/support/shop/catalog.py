@@ -2,14 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
 
 import grpc.aio
 import pytest
-from processes.cluster_process import pause
 
 from dynamo_protos.shop import catalog_pb2, common_pb2, order_pb2, order_pb2_grpc
 from dynamo_shop.domain.errors import PeerFailed
@@ -56,12 +55,6 @@ async def refusal(call: Awaitable[Any]) -> PeerFailed:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await call
     return peer_error(caught.value)
-
-
-async def eventually(check: Callable[[], Awaitable[Any]]) -> None:
-    async with asyncio.timeout(60):
-        while not await check():
-            await pause()
 
 
 @asynccontextmanager

@@ -11,12 +11,12 @@ from typing import Any
 
 import httpx
 from PIL import Image
+from timing.polling import eventually
 
 from dynamo_protos.shop import user_pb2
 from dynamo_shop.gateway.storefront.pages.cart import name_quantity_field
 from dynamo_shop.gateway.visit import Gateway
 from dynamo_shop.runtime.peers import Peers
-from shop.catalog import eventually
 from shop.gateway import PASSWORD, RECIPIENT, Web, running_gateway
 
 PATIENT = {"storefront.optional_timeout_ms": 5000}

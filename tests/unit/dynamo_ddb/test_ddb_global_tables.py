@@ -5,7 +5,8 @@ from contextlib import closing
 from typing import Any
 
 import pytest
-from drivers.ddb_clients import Client, create_client, create_table, poll, refused, wire
+from drivers.ddb_clients import Client, create_client, create_table, refused, wire
+from timing.polling import poll
 
 from dynamo_client import sync
 from dynamo_ddb.threaded import ThreadedGateway

@@ -5,7 +5,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from drivers.ddb_clients import create_client, create_table, poll, refused, wire
+from drivers.ddb_clients import create_client, create_table, refused, wire
+from timing.polling import poll
 
 from dynamo_client import sync
 from dynamo_ddb import gateway

@@ -22,16 +22,9 @@ from drivers.ddb_backups import (
     set_recovery,
     wait_until_active,
 )
-from drivers.ddb_clients import (
-    Client,
-    create_client,
-    create_table,
-    placeholders,
-    poll,
-    refused,
-    wire,
-)
+from drivers.ddb_clients import Client, create_client, create_table, placeholders, refused, wire
 from structlog.testing import capture_logs
+from timing.polling import poll
 
 from dynamo.errors import Code, Failure
 from dynamo.model.types import NodeId

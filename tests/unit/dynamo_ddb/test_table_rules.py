@@ -17,9 +17,10 @@ import grpc
 import pytest
 from botocore.exceptions import ClientError
 from drivers.ddb_backups import read_items, restore, wait_until_active
-from drivers.ddb_clients import Client, build_index, build_types, create_client, poll, wire
+from drivers.ddb_clients import Client, build_index, build_types, create_client, wire
 from msgspec.structs import replace
 from timing.generous_timeouts import TIMEOUT_MS, TIMING
+from timing.polling import poll
 from typer.testing import CliRunner
 
 from dynamo.codecs.values import MSGPACK, encode_value

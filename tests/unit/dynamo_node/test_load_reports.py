@@ -15,8 +15,8 @@ import pytest_asyncio
 from clusters.secure_cluster import SecureCluster, secure_cluster
 from drivers.ddb_clients import build_key_schema, build_types, create_client
 from drivers.served_console import ConsoleClient, serve_console
-from processes.cluster_process import pause
 from timing.generous_timeouts import delay_failover
+from timing.polling import pause
 from typer.testing import CliRunner
 
 from dynamo.model.load import MemberLoad

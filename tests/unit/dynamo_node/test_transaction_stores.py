@@ -5,7 +5,7 @@ import time
 from math import inf
 
 import pytest
-from processes.cluster_process import pause
+from timing.polling import pause
 
 from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
 from dynamo.transactions.field_samples import SAMPLE_ITEMS

@@ -4,7 +4,7 @@ A call raises only if the store has failed it: a false condition is a success.
 """
 
 import asyncio
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -16,12 +16,12 @@ from dynamo_client import (
     ConditionFailed,
     Conflict,
     Database,
-    DynamoError,
     Index,
     NotFound,
     ReadCache,
     Write,
 )
+from scenarios.call_results import check_batch, drain
 
 Call = Callable[[str], Awaitable[object]]
 Calls = dict[str, Call]
@@ -50,7 +50,7 @@ async def store_items(db: Database, kind: str) -> None:
     """Prepare a kind's table, with an item for each of STORED_KEYS."""
     if kind in ("siblings", "lww", "strong"):
         table = db.strong(kind) if kind == "strong" else db.table(kind)
-        await _check_batch(table.batch_put([Write(key, 1, ttl=TTL) for key in STORED_KEYS]))
+        await check_batch(table.batch_put([Write(key, 1, ttl=TTL) for key in STORED_KEYS]))
     elif kind == "crdt":
         for key in STORED_KEYS:
             await db.table(kind).map(key, ttl=TTL).register("name").put(1)
@@ -58,7 +58,7 @@ async def store_items(db: Database, kind: str) -> None:
         indexes = [Index("by-shelf", "shelf")]
         await db.transactions.create_table(ORDERS, indexes=indexes, change_log=True, exist_ok=True)
         rows = [(key, {"shelf": key}) for key in STORED_KEYS]
-        await _check_batch(db.transactions.table(ORDERS).batch_put(rows))
+        await check_batch(db.transactions.table(ORDERS).batch_put(rows))
 
 
 def build_calls(db: Database, kind: str) -> Calls:
@@ -67,16 +67,6 @@ def build_calls(db: Database, kind: str) -> Calls:
 
 
 # Steps that several kinds share
-
-
-async def _drain(entries: AsyncIterable[object]) -> object:
-    return [each async for each in entries]
-
-
-async def _check_batch(batch: Awaitable[list[Any]]) -> None:
-    for result in await batch:
-        if isinstance(result, DynamoError):
-            raise result
 
 
 async def _allow_false_condition(call: Awaitable[object]) -> None:
@@ -136,10 +126,10 @@ async def ask_outcome(db: Database, table: str, key: str) -> str:
 def _build_reads(db: Database, table: Any) -> Calls:
     return {
         "get": table.get,
-        "batch get": lambda key: _check_batch(table.batch_get([key, *STORED_KEYS[:PAGE]])),
+        "batch get": lambda key: check_batch(table.batch_get([key, *STORED_KEYS[:PAGE]])),
         "expires at": lambda key: _allow_false_condition(table.expires_at(key)),
-        "query": lambda key: _drain(table.query(key)),
-        "scan": lambda _: _drain(table.scan(limit=PAGE)),
+        "query": lambda key: drain(table.query(key)),
+        "scan": lambda _: drain(table.scan(limit=PAGE)),
         "watch": partial(_watch, table),
         "group": partial(_consume, db, table),
     }
@@ -148,14 +138,14 @@ def _build_reads(db: Database, table: Any) -> Calls:
 def _build_deletes(table: Any) -> Calls:
     return {
         "delete": lambda key: table.delete(f"{key}x"),
-        "batch delete": lambda key: _check_batch(table.batch_delete(_list_neighbours(key))),
+        "batch delete": lambda key: check_batch(table.batch_delete(_list_neighbours(key))),
     }
 
 
 def _build_puts(table: Any, value: object) -> Calls:
     return {
         "put": lambda key: table.put(key, value),
-        "batch put": lambda key: _check_batch(
+        "batch put": lambda key: check_batch(
             table.batch_put([(each, value) for each in _list_neighbours(key)])
         ),
         "batch writer": partial(_write_buffered, table, value),
@@ -258,8 +248,8 @@ def _build_mapping(db: Database) -> Calls:
         "get many": lambda key: mapping.get_many(_list_neighbours(key)),
         "contains": mapping.contains,
         "expires at": lambda key: _allow_false_condition(mapping.expires_at(key)),
-        "keys": lambda _: _drain(mapping.keys()),
-        "items": lambda _: _drain(mapping.items()),
+        "keys": lambda _: drain(mapping.keys()),
+        "items": lambda _: drain(mapping.items()),
         "put": lambda key: mapping.set(key, 1),
         "set many": lambda key: mapping.set_many(dict.fromkeys(_list_neighbours(key), 1)),
         "add": lambda key: mapping.add(key, 1),
@@ -305,7 +295,7 @@ def _build_transactional(db: Database) -> Calls:
             key, lambda old: {"n": _increment((old or {}).get("n"))}
         ),
         "compare and set": lambda key: _allow_false_condition(table.compare_and_set(key, row, row)),
-        "index query": lambda key: _drain(table.query_index("by-shelf", key)),
+        "index query": lambda key: drain(table.query_index("by-shelf", key)),
         "transact": lambda key: db.transact(partial(move, key)),
         "write": lambda key: transactions.write(
             [Action(table, key + side, lambda _: row) for side in "ab"]

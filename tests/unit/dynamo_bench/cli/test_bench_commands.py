@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from processes.cluster_process import pause
+from timing.polling import pause
 
 from dynamo_bench.harness.cluster import Cluster
 from dynamo_bench.harness.result import BenchResult

@@ -17,8 +17,8 @@ from drivers.table_kinds import (
     Strong,
     Transactional,
 )
-from processes.cluster_process import pause
 from simulator.simulated_loop import Simulation
+from timing.polling import pause
 
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_bench.harness import scratch as scratch_module

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from drivers.table_operations import enter, settle
 from fakes.cluster_thread import cluster_thread
-from processes.cluster_process import pause
+from timing.polling import pause
 
 from dynamo_client import (
     JSON,

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from drivers.ddb_clients import poll
+from timing.polling import poll
 from typer.testing import CliRunner
 
 from dynamo.storage.offline import verify_store

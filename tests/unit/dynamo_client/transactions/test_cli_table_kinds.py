@@ -17,8 +17,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from drivers.ddb_clients import Client, create_client, poll
+from drivers.ddb_clients import Client, create_client
 from timing.generous_timeouts import TIMEOUT_MS, TIMING
+from timing.polling import poll
 from typer.testing import CliRunner, Result
 
 from dynamo.config import builtin

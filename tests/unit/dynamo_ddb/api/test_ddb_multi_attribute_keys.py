@@ -7,9 +7,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from drivers.ddb_clients import Client, build_types, create_table, placeholders, poll, refused, wire
+from drivers.ddb_clients import Client, build_types, create_table, placeholders, refused, wire
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from timing.polling import poll
 from typer.testing import CliRunner
 
 from dynamo_client.cli import app

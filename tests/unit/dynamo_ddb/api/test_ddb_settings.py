@@ -12,10 +12,10 @@ from drivers.ddb_clients import (
     build_types,
     create_client,
     create_table,
-    poll,
     refused,
     wire,
 )
+from timing.polling import poll
 
 from dynamo_client import InvalidRequest
 from dynamo_ddb.gateway import Listener

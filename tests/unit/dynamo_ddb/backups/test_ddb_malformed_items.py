@@ -11,16 +11,9 @@ from typing import Any
 
 import pytest
 from drivers.ddb_backups import back_up, export, restore, set_recovery
-from drivers.ddb_clients import (
-    Client,
-    build_index,
-    create_client,
-    create_table,
-    poll,
-    refused,
-    wire,
-)
+from drivers.ddb_clients import Client, build_index, create_client, create_table, refused, wire
 from fakes.s3 import FakeS3
+from timing.polling import poll
 
 from dynamo.transactions.values import Unchecked
 from dynamo_client import InvalidRequest, sync, sync_backups

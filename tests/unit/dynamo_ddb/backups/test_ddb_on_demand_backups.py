@@ -9,16 +9,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 from drivers.ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, restore, set_recovery
-from drivers.ddb_clients import (
-    Client,
-    build_index,
-    create_client,
-    create_table,
-    poll,
-    refused,
-    wire,
-)
+from drivers.ddb_clients import Client, build_index, create_client, create_table, refused, wire
 from fakes.s3 import FakeS3
+from timing.polling import poll
 
 from dynamo_client.backups.single_table import TableArchive
 from dynamo_ddb.backups.options import BackupOptions

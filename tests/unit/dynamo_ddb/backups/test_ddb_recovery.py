@@ -28,11 +28,11 @@ from drivers.ddb_clients import (
     create_client,
     create_table,
     placeholders,
-    poll,
     refused,
     wire,
 )
 from fakes.s3 import FakeS3
+from timing.polling import poll
 
 from dynamo.transactions.dynamodb import catalog_rules
 from dynamo_client import sync, sync_backups

@@ -17,9 +17,10 @@ from drivers.ddb_backups import (
     set_recovery,
     wait_for_import,
 )
-from drivers.ddb_clients import Client, create_client, create_table, poll, refused, wire
+from drivers.ddb_clients import Client, create_client, create_table, refused, wire
 from fakes.s3 import FakeS3, Version
 from structlog.testing import capture_logs
+from timing.polling import poll
 
 from dynamo.transactions.dynamodb.definition import Recovery, TableDefinition
 from dynamo_client import InvalidRequest, connect, sync, sync_backups

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from drivers.ddb_backups import back_up, read_items
-from drivers.ddb_clients import create_client, create_table, poll, wire
+from drivers.ddb_clients import create_client, create_table, wire
+from timing.polling import poll
 
 from dynamo_client import backups, connect
 from dynamo_client.backups.repository import retention

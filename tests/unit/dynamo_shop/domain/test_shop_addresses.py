@@ -3,9 +3,10 @@
 from pathlib import Path
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.gateway import ADDRESS, CARD, PASSWORD, RECIPIENT, running_gateway
 from shop.pages import Shopper, enter_card, running_storefront
+from timing.polling import eventually
 
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos.shop.common_pb2 import Address

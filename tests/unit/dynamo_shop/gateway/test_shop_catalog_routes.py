@@ -6,8 +6,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.gateway import running_gateway
+from timing.polling import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from processes.cluster_process import pause
 from shop.gateway import Client, running_gateway
+from timing.polling import pause
 
 
 async def wait_for(client: Client, path: str, **wanted: str) -> Any:

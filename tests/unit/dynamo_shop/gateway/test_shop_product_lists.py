@@ -7,9 +7,10 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pytest
-from shop.catalog import background_work, confirm_order, eventually, product
+from shop.catalog import background_work, confirm_order, product
 from shop.gateway import Client, Web, running_gateway
 from shop.pages import PATIENT, Shopper
+from timing.polling import eventually
 
 from dynamo_protos.shop.search_pb2 import SEARCH_SORT_UNSPECIFIED
 from dynamo_shop.gateway.storefront import view

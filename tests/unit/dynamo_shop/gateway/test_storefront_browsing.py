@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.gateway import PASSWORD, RECIPIENT, Web
 from shop.pages import (
     PATIENT,
@@ -15,6 +15,7 @@ from shop.pages import (
     running_storefront,
     without_services,
 )
+from timing.polling import eventually
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import Money, as_message

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from shop.catalog import eventually
 from shop.gateway import CARD, PASSWORD, RECIPIENT, Web
 from shop.pages import Shopper, enter_card, running_storefront
+from timing.polling import eventually
 
 from dynamo_shop.domain.errors import PeerFailed
 

@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually, money, product, put_products
+from shop.catalog import background_work, money, product, put_products
 from shop.gateway import ADDRESS, RECIPIENT
 from shop.pages import Document, Shopper, enter_card, running_storefront
+from timing.polling import eventually
 
 from dynamo_protos.shop import pricing_pb2
 from dynamo_shop.domain.errors import PeerFailed

@@ -6,9 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from shop.catalog import eventually
 from shop.gateway import PASSWORD, Web
 from shop.pages import Shopper, running_storefront
+from timing.polling import eventually
 
 from dynamo.errors import Code, Failure
 from dynamo_protos.shop.session_pb2 import SESSION_STATE_ACTIVE, SESSION_STATE_REVOKED

@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.gateway import RECIPIENT, Web
 from shop.imports import running_merchant
 from shop.pages import PATIENT, Shopper, enter_card, running_storefront, without_services
+from timing.polling import eventually
 
 from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.order_numbers import derive_order_number

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
-from shop.catalog import eventually
 from shop.gateway import CARD, PASSWORD, Web
 from shop.pages import PATIENT, Shopper, enter_card
 from shop.server import whole_shop
@@ -20,6 +19,7 @@ from shop.stripe_stand_in import (
     running_stripe,
     sign,
 )
+from timing.polling import eventually
 
 from dynamo_protos import hipstershop_pb2, hipstershop_pb2_grpc
 from dynamo_shop.domain.stripe_settings import StripeAccount

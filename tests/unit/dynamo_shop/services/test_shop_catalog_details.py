@@ -6,9 +6,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually, money, product, put_products, refusal
+from shop.catalog import background_work, money, product, put_products, refusal
 from shop.server import FakeTables, Shop, running_shop
 from shop.store import MemoryStore
+from timing.polling import eventually
 
 from dynamo_protos.shop import catalog_pb2 as pb
 from dynamo_shop.services.catalog import feed, reader

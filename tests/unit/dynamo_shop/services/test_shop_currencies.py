@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually, money
+from shop.catalog import background_work, money
 from shop.gateway import ADDRESS, CARD, running_gateway
 from shop.pages import Document, Shopper, enter_card, running_storefront
+from timing.polling import eventually
 
 from dynamo_protos.shop.currency_pb2 import CurrencySettings
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, PeerFailed

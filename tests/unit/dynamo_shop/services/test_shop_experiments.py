@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 from scipy.stats import chi2_contingency, chisquare
-from shop.backoffice import BackOffice, back_office, wait_until
+from shop.backoffice import BackOffice, back_office
+from timing.polling import eventually
 
 from dynamo_protos.shop.experiment_pb2 import Experiment
 from dynamo_protos.shop.order_pb2 import Order, OrderChange
@@ -74,7 +75,7 @@ async def test_only_an_order_after_the_exposure_converts_and_only_once(office: B
     async def has_converted() -> bool:
         return bool((await expose(office, "last")).converted)
 
-    await wait_until(has_converted)
+    await eventually(has_converted)
     assert (await count(office, "visitors"), await count(office, "conversions")) == (3, 2)
 
 

@@ -4,8 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.backoffice import BackOffice, back_office, wait_until
+from shop.backoffice import BackOffice, back_office
 from shop.gateway import running_gateway
+from timing.polling import eventually
 
 from dynamo_protos.shop.common_pb2 import Money
 from dynamo_protos.shop.order_pb2 import Order, OrderChange, OrderEvent, OrderLine
@@ -38,7 +39,7 @@ async def count(office: BackOffice, events: list[Any], orders: int) -> Any:
         kpis = await office.call("analytics.GetKpis", minutes=3)
         return kpis if kpis.orders >= orders else None
 
-    return await wait_until(read)
+    return await eventually(read)
 
 
 async def test_repeated_events_count_once_and_missing_stock_is_oversold() -> None:
@@ -85,6 +86,6 @@ async def test_kpis_of_real_visits_and_orders(tmp_path: Path) -> None:
                 kpis = await ann.ok("GET", "/api/admin/kpis")
                 return kpis if kpis["revenue"] and kpis["visitors"] == 4 else None
 
-            kpis = await wait_until(read)
+            kpis = await eventually(read)
     assert (kpis["orders"], kpis["revenue"], kpis["oversold_units"]) == (1, [order["total"]], 0)
     assert (kpis["conversion"], kpis["cart_abandonment"]) == (0.25, 0.5)

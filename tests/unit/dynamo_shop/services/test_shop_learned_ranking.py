@@ -8,8 +8,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually, product
+from shop.catalog import background_work, product
 from shop.pages import Shopper, running_storefront
+from timing.polling import eventually
 
 from dynamo_protos.shop import clickstream_pb2 as pb
 from dynamo_shop.cli.learn import store_ranking_weights

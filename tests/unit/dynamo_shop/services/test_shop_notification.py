@@ -11,7 +11,8 @@ from typing import Any
 import httpx
 import pytest
 import pytest_asyncio
-from shop.backoffice import START_MS, BackOffice, back_office, wait_until
+from shop.backoffice import START_MS, BackOffice, back_office
+from timing.polling import eventually
 
 from dynamo_protos.shop.order_pb2 import OrderChange
 from dynamo_shop.domain.crypto.webhook_keys import create_webhook_key, load_webhook_key
@@ -87,7 +88,7 @@ async def test_each_notification_is_sent_once_under_redelivery(
     async def has_all() -> bool:
         return await list_sent(office) == expected
 
-    await wait_until(has_all)
+    await eventually(has_all)
     assert [deliveries(file) for file in find_files(tmp_path, "*/*.eml")] == [1] * len(expected)
     texts = [
         json.loads(file.read_text().split("\n\n")[1]) for file in find_files(tmp_path, "*/sms-*")
@@ -115,7 +116,7 @@ async def test_failing_webhook_is_retried_and_delays_no_mail(
     async def is_queued() -> bool:
         return bool(await list_sent(office) and office.store.dump().get("shop_queue"))
 
-    await wait_until(is_queued)
+    await eventually(is_queued)
     assert await list_sent(office) == [("mail", "shipped")]
     (tmp_path / "webhooks").mkdir()
 
@@ -123,7 +124,7 @@ async def test_failing_webhook_is_retried_and_delays_no_mail(
         office.now_ms += 100
         return ("sms", "shipped") in await list_sent(office)
 
-    await wait_until(is_sent)
+    await eventually(is_sent)
 
 
 async def test_preferences_decide_and_erasure_forgets(office: BackOffice) -> None:

@@ -7,9 +7,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.gateway import PASSWORD, Client, Web, running_gateway
 from shop.store import Fault, no_faults
+from timing.polling import eventually
 
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.services.user import mails, passwords

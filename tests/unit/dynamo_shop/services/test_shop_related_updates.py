@@ -5,8 +5,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually, product, put_products
+from shop.catalog import background_work, product, put_products
 from shop.server import FakeTables, running_shop
+from timing.polling import eventually
 
 from dynamo_protos.shop import order_pb2, recommendation_pb2_grpc
 from dynamo_protos.shop import recommendation_pb2 as pb

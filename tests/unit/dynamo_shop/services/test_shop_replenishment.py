@@ -6,8 +6,9 @@ from typing import Any
 
 import numpy as np
 import pytest
-from shop.backoffice import BackOffice, back_office, wait_until
+from shop.backoffice import BackOffice, back_office
 from shop.store import Fault
+from timing.polling import eventually
 
 from dynamo_protos.shop.replenishment_pb2 import Forecast
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
@@ -62,7 +63,7 @@ async def test_low_stock_is_proposed_ordered_and_received_once(office: BackOffic
     office.start_work("inventory")
     office.start_work("replenishment")
     await stock(office, -88)
-    assert await wait_until(lambda: list_orders(office)) == [(1, 30, PROPOSED)]
+    assert await eventually(lambda: list_orders(office)) == [(1, 30, PROPOSED)]
     order = {"product_id": "mug", "number": 1}
     assert await office.refuse(ADVANCE, state=RECEIVED, **order) == "ILLEGAL_TRANSITION"
     await office.call(ADVANCE, state=ORDERED, **order)
@@ -107,7 +108,7 @@ async def test_an_interrupted_delivery_is_finished_by_its_timer(office: BackOffi
     async def is_received() -> bool:
         return await list_orders(office) == [(1, 37, RECEIVED)]
 
-    await wait_until(is_received)
+    await eventually(is_received)
     assert await read_on_hand(office) == 42
 
 

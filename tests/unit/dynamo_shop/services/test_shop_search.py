@@ -12,16 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shop.catalog import (
-    background_work,
-    confirm_order,
-    eventually,
-    money,
-    product,
-    put_products,
-    refusal,
-)
+from shop.catalog import background_work, confirm_order, money, product, put_products, refusal
 from shop.server import FakeTables, running_shop
+from timing.polling import eventually
 
 from dynamo_protos.shop import (
     catalog_pb2,

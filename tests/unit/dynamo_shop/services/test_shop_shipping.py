@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 from aiohttp import test_utils, web
-from shop.backoffice import wait_until
 from shop.server import running_shop
+from timing.polling import eventually
 
 from dynamo_protos.shop import (
     common_pb2,
@@ -329,7 +329,7 @@ async def test_simulated_carrier_stops_when_the_demo_ends(monkeypatch: pytest.Mo
             return not [each async for each in timers.scan() if each.key.startswith(b"carrier/")]
 
         work = asyncio.create_task(shop.server.running[-1].servicer.work())
-        await wait_until(has_no_timers)
+        await eventually(has_no_timers)
         work.cancel()
         tracks = [shipping_pb2.TrackRequest(tracking_id=each.tracking_id) for each in made]
         assert [(await stub.Track(track)).state for track in tracks] == [1, 1]

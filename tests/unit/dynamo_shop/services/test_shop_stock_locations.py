@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from shop.backoffice import BackOffice, back_office, build_lines, wait_until
+from shop.backoffice import BackOffice, back_office, build_lines
 from shop.store import Fault
+from timing.polling import eventually
 
 from dynamo_protos.shop import inventory_pb2
 from dynamo_shop.domain.errors import LimitExceeded
@@ -115,7 +116,7 @@ async def test_level_changes_are_published(office: BackOffice) -> None:
         async def has_all() -> bool:
             return [event.kind for event in await office.read_events("stock")] == list(kinds)
 
-        await wait_until(has_all)
+        await eventually(has_all)
 
     await receive(office, "a", 12)
     await expect("stock.in_stock")

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop.backoffice import wait_until
 from shop.payment_stack import card_of, state_of
 from shop.server import FakeTables, running_shop
 from shop.stripe_stand_in import (
@@ -26,6 +25,7 @@ from shop.stripe_stand_in import (
     running_stripe,
     sign,
 )
+from timing.polling import eventually
 
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import Money, as_message, from_message
@@ -595,7 +595,7 @@ async def test_restore_adopts_a_refund_that_failed_and_was_sent_again(
             async def is_compared() -> bool:
                 return not (await shop.call("GetReconciliation")).is_pending
 
-            await wait_until(is_compared)
+            await eventually(is_compared)
             working.cancel()
             await asyncio.wait([working])
             assert ((await shop.get()).refunded, await shop.list_owed()) == (euros("3"), [])

@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from shop.catalog import background_work, eventually
+from shop.catalog import background_work
 from shop.server import FakeTables, running_shop
 from shop.store import Fault, no_faults
+from timing.polling import eventually
 
 from dynamo_protos.shop import clickstream_pb2 as pb
 from dynamo_protos.shop import clickstream_pb2_grpc, events_pb2, events_pb2_grpc

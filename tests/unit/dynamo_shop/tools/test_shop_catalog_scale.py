@@ -8,9 +8,10 @@ from random import Random
 from typing import Any
 
 import pytest
-from shop.backoffice import BackOffice, back_office, build_lines, wait_until
+from shop.backoffice import BackOffice, back_office, build_lines
 from shop.catalog import product
 from shop.store import Fault, no_faults
+from timing.polling import eventually
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.services.inventory import indexer, levels
@@ -60,7 +61,7 @@ async def build_index(office: BackOffice) -> None:
     stocks: Any = office.store.strong("shop_stock")
     builder = indexer.ShortageIndexer(office.host, levels.LevelEvents(office.host, stocks))
     task = asyncio.create_task(builder.follow_catalog())
-    await wait_until(lambda: builder.is_complete(Deadline(30_000)))
+    await eventually(lambda: builder.is_complete(Deadline(30_000)))
     task.cancel()
     await asyncio.wait([task])
 
@@ -189,7 +190,7 @@ async def test_the_index_follows_every_kind_of_change(
 
     for step in range(6):
         await asyncio.gather(*(change(f"p{number}", f"r{step}") for number in range(20)))
-        await wait_until(is_listed)
+        await eventually(is_listed)
 
 
 async def test_the_short_list_is_rebuilt_when_a_restore_ends_the_feed(office: BackOffice) -> None:
@@ -206,7 +207,7 @@ async def test_the_short_list_is_rebuilt_when_a_restore_ends_the_feed(office: Ba
     async def is_listed() -> bool:
         return await list_ids(office) == ["mug"]
 
-    await wait_until(is_listed)
+    await eventually(is_listed)
 
 
 async def test_a_late_removal_does_not_hide_a_new_shortage(office: BackOffice) -> None:
@@ -236,7 +237,7 @@ async def test_a_price_history_begins_without_a_write(office: BackOffice, tmp_pa
     assert await has_history(first)
     office.now_ms += 1000
     await office.call("catalog.BatchPutProducts", products=[product("p1", price="7")])
-    await wait_until(lambda: has_history((7, office.now_ms), first))
+    await eventually(lambda: has_history((7, office.now_ms), first))
     assert {key for key, _ in office.store.dump()["shop_price_history"]} <= {b"p1", b"feed cursor"}
 
 
