@@ -19,6 +19,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import NamedTuple
 
+from dynamo.component import Decision
 from dynamo.config import TableConfig
 from dynamo.coordination.load_meter import SampledRead
 from dynamo.coordination.reads.quorum_read import compute_digest
@@ -79,6 +80,10 @@ class StalenessSampler(Exchanges):
         if len(self.tasks) >= OPEN_MAX:
             self.interrupt(next(iter(self.tasks)), now.monotonic_ms)
         self.start(self._compare(sample, owners), now.monotonic_ms)
+
+    def fail_in_flight(self, now_ms: float) -> list[Decision]:
+        """Drop the open samples, rather than count them as unverified."""
+        return []
 
     def tables_changed(self) -> None:
         totals = self._state.load.staleness
