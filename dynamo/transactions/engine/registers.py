@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, UnknownTable
-from dynamo.operations.backoff import Backoff as BaseBackoff
+from dynamo.operations.backoff import Backoff
 from dynamo.toolkit.process import offload
 from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
@@ -66,7 +66,7 @@ class EnvelopeFull(Exception):
         self.envelope = envelope
 
 
-class Backoff(BaseBackoff):
+class ContentionBackoff(Backoff):
     """Pauses between the attempts of one operation on a contended item, until its deadline."""
 
     def __init__(self, store: Store, deadline_ms: float) -> None:
@@ -326,7 +326,7 @@ class Registers:
                 return outcomes
             is_fresh = True
             if backoff is None:
-                backoff = Backoff(store, deadline_ms)
+                backoff = ContentionBackoff(store, deadline_ms)
             elif await (turns.wait_after_conflict(deadline_ms) if turns else backoff.wait()):
                 stored = None
             else:

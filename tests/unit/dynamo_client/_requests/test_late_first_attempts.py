@@ -71,7 +71,7 @@ async def test_only_the_write_that_is_too_old_waits_for_the_first_response() -> 
         table, writes = db.table("cart"), [Write("k", at, sort_key=str(at)) for at in range(2)]
         batch = asyncio.create_task(table.batch_put(writes, timeout_ms=5000))
         while not (batch.done() or await table.get("k", sort_key="1")):
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0)
         assert not batch.done()
         batch.cancel()
         await asyncio.gather(batch, return_exceptions=True)
