@@ -19,7 +19,7 @@ See design/security.md#load-figures.
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
@@ -61,7 +61,7 @@ from dynamo.model.load import (
 from dynamo.model.placements import count_majority
 from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.types import ItemKey, TableId
-from dynamo.protocol import PROTOCOL_MAX, V_CATCH_UP_NOTICES
+from dynamo.protocol import V_CATCH_UP_NOTICES
 
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
@@ -169,6 +169,11 @@ class _TableMeter:
         return traffic
 
 
+def _fail_unassigned(*arguments: object) -> NoReturn:
+    """`LoadMeter.count` would take a missing attribute for a malformed message."""
+    raise AssertionError("a callback of the load meter was never assigned")
+
+
 class LoadMeter:
     """Outlives epochs. The runtime calls `count` and sets the callbacks; coordinators `time`."""
 
@@ -176,12 +181,12 @@ class LoadMeter:
         self._queue = Wait("queue", (me,))
         self.slow_ms: float = SLOW_MS
         self.slow: deque[SlowEntry] = deque(maxlen=SLOW_REQUESTS_MAX)
-        self.find_caller: Callable[[Source, int], Caller] = lambda source, id: Caller()
+        self.find_caller: Callable[[Source, int], Caller] = _fail_unassigned
         """Takes a request's source and id."""
-        self.find_version: Callable[[Source], int] = lambda source: PROTOCOL_MAX
+        self.find_version: Callable[[Source], int] = _fail_unassigned
         """Returns a client's protocol version."""
-        self.on_slow: Callable[[SlowEntry], None] = lambda entry: None
-        self.on_read: Callable[[SampledRead], None] = lambda read: None
+        self.on_slow: Callable[[SlowEntry], None]
+        self.on_read: Callable[[SampledRead], None] = _fail_unassigned
         self.staleness: dict[int, StaleCounts] = {}
         """By table, since the node started."""
         self.visibility: VisibilityMeter = VisibilityMeter(self._count_visibility)

@@ -18,12 +18,11 @@ from dynamo.model.types import Instant
 
 
 class DiagnosticsService(Component):
-    """Outlives epochs. The runtime sets the callbacks; without them the reports are empty."""
+    """Outlives epochs. The runtime sets the callbacks."""
 
-    def __init__(self) -> None:
-        self.describe: Callable[[DiagnosticsRequest], dict[str, Any]] = lambda _: {}
-        self.describe_load: Callable[[Source, LoadRequest], dict[str, Any]] = lambda *_: {}
-        self.configure_log: Callable[[ConfigureLog], dict[str, Any]] = lambda _: {}
+    describe: Callable[[DiagnosticsRequest], dict[str, Any]]
+    describe_load: Callable[[Source, LoadRequest], dict[str, Any]]
+    configure_log: Callable[[ConfigureLog], dict[str, Any]]
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {

@@ -169,6 +169,9 @@ class NodeCore:
             config.limits,
             config.addresses(identity.node),
             upgrades,
+            lacking=lambda: {} if self._transfers is None else self._transfers.lacking(),
+            hints=lambda: self.kernel.hints.owed() + self.kernel.components.former_owner.owed(),
+            in_sync_since=lambda ms: self.kernel.components.anti_entropy.in_sync_since(ms),
         )
         if membership.state.founder and not store.get_meta(WAS_MEMBER):
             upgrades.bootstrap()
@@ -191,7 +194,9 @@ class NodeCore:
             lambda: self.topology.epoch,
             lambda: upgrades.versions.active,
             lambda: self.policies.policy.encoded,
+            lambda: self._is_on_image and self.kernel.missing_partitions() > 0,
         )
+        self._is_on_image = False
         self.governor = Governor(node.limits.background_share_min)
         self.diagnostics = DiagnosticsService()
         self.transactions = TransactionPort()
@@ -219,9 +224,9 @@ class NodeCore:
         self._transfers = self._build_transfers(membership.copied, membership.kept)
         self.kernel = self._build_kernel(missing, None)
         self._draining = False
-        self.on_epoch: Callable[[], None] = lambda: None
+        self.on_epoch: Callable[[], None]
         """Called when an epoch has been logged, before anything is written under it."""
-        self.on_adopted: Callable[[], None] = lambda: None
+        self.on_adopted: Callable[[], None]
         """Called when the kernel has switched to that epoch."""
 
     @property
@@ -234,8 +239,8 @@ class NodeCore:
         self._reverted.has_quarantined_store = has_quarantined_store
         if self.config.node(self._identity.node).durability == "fsync":
             self.marks.begin(boot)
-        if boot.boot_count > 1 and boot.missing:  # Writes are merged into the image's records.
-            self.archive.may_log_deleted_values = lambda: self.kernel.missing_partitions() > 0
+        # Writes are merged into the image's records.
+        self._is_on_image = boot.boot_count > 1 and bool(boot.missing)
         if self.kernel.components.readable.unconfirmed:
             self.witness_wait.awaited.update(self._list_witnesses(self.kernel))
 
@@ -586,9 +591,6 @@ class NodeCore:
         self.marks.follow_ring(topology.members, self._list_witnesses(kernel))
         if departed := self.witness_wait.awaited.difference(topology.members):
             self.witness_wait.stop_awaiting(departed)  # They are no longer dialed.
-        hints, former_owner = kernel.hints, kernel.components.former_owner
-        self.reconfiguration.hints = lambda: hints.owed() + former_owner.owed()
-        self.reconfiguration.in_sync_since = kernel.components.anti_entropy.in_sync_since
         return kernel
 
     def _build_transfers(
@@ -597,11 +599,11 @@ class NodeCore:
         kept: frozenset[PartitionId] = frozenset(),
     ) -> Transfers | None:
         """Build the component that copies gained partitions, if the epoch is joint."""
-        topology, self.reconfiguration.lacking = self.topology, dict
+        topology = self.topology
         if topology.target is None:
             return None
         identity = self._identity
-        transfers = Transfers(
+        return Transfers(
             identity.node,
             topology.ring,
             topology.target,
@@ -615,10 +617,8 @@ class NodeCore:
             topology.copy_start,
             kept,
             self._pack_leaves,
+            knows_all_tables=self.reconfiguration.knows_all_tables,
         )
-        self.reconfiguration.lacking = transfers.lacking
-        transfers.knows_all_tables = self.reconfiguration.knows_all_tables
-        return transfers
 
     def _pack_leaves(self, source: NodeId, partition: PartitionId) -> PackedLeaves | None:
         if self.kernel.state.versions.links.get(source, 0) < V_DIFFERENCE_SCANS:

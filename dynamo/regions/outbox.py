@@ -174,7 +174,7 @@ class Outbox:
         self._window = window
         self.backlogs: dict[str, Backlog] = {}
         self._routes: dict[TableId, tuple[TableConfig, list[Backlog]]] = {}
-        self.on_first_write: Callable[[], object] = lambda: None
+        self.on_first_write: Callable[[], object]
         """Called when a write enters an empty backlog, which gives the shipper a deadline."""
 
     def set_regions(self, others: Iterable[Region], *, is_complete: bool) -> None:

@@ -44,14 +44,17 @@ class CopyLedger:
         now: Callable[[], Instant],
         timing: Timing,
         previous: "CopyLedger | None",
+        *,
+        is_comparable: Callable[[NodeId], bool],
+        list_behind: Callable[[NodeId], Collection[TreeName]],
     ) -> None:
         self._trees, self._in_sync = state.trees, state.in_sync
         self._now = now
         self._patience_ms = timing.request_timeout_ms
         """How long the replacement of a rejected write may take."""
         self._diverged_ms = DIVERGED_INTERVALS * timing.exchange_interval_ms
-        self.is_comparable: Callable[[NodeId], bool] = lambda peer: True
-        self.list_behind: Callable[[NodeId], Collection[TreeName]] = lambda peer: ()
+        self.is_comparable = is_comparable
+        self.list_behind = list_behind
         """Returns the trees that are known to need a catch-up from another region."""
         self.awaited: dict[ItemKey, float] = {}
         """When writes were rejected, oldest first. The writer of a replacement removes its key."""

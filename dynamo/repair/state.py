@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol, TypeAlias
 from dynamo.config import TableConfig
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.ports import RecordStore
+from dynamo.repair.anti_entropy.differences import Differences
 from dynamo.repair.anti_entropy.sync_status import SyncStatus
 from dynamo.repair.anti_entropy.trees import MerkleStore, MerkleTrees
 from dynamo.repair.gc.stable_vectors import StableVectors
@@ -50,7 +51,7 @@ def build_register_state(
     trees: MerkleTrees, store: RecordStore, ring: Ring, writer: Writer
 ) -> RegisterState:
     """Build the state for one epoch. A corrupt register resets its partition's matches."""
-    in_sync = SyncStatus(writer.node, ring, trees.names())
+    in_sync = SyncStatus(writer.node, ring, trees.names(), Differences(lambda name: None))
     losses = StableVectors(store, writer.actor, {}, (), ())
     _forget_losses(trees, losses.forget, in_sync.forget)
     return RegisterState(trees, in_sync, losses, writer)
@@ -72,16 +73,15 @@ def build_repair_state(
     `target` is the ring of a change in progress. `image` is that of `StableVectors`.
     """
     trees = MerkleStore(store, ring, writer.node, tables, target)
-    in_sync = SyncStatus(writer.node, ring, trees.names())
     replication_factors = sorted(set(trees.copies.values()))
     names = [(PartitionId(p), n) for p in range(ring.partitions) for n in replication_factors]
     stable_vectors = StableVectors(
         trees, writer.actor, trees.copies, trees.names(), names, missing, former, image
     )
     stable_vectors.changing = {table.id for table in tables if table.extra}
+    in_sync = SyncStatus(writer.node, ring, trees.names(), Differences(stable_vectors.record_match))
     # The writer's next dot would otherwise cover its lost ones, and so replace their values.
     _forget_losses(trees, stable_vectors.forget, in_sync.forget, writer.forget)
-    in_sync.differences.on_equal = stable_vectors.record_match
     trees.on_rescan = stable_vectors.record_rescan
     return RepairState(trees, in_sync, stable_vectors, writer)
 

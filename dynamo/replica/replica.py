@@ -115,6 +115,11 @@ class Replica:
         forgetting: Callable[[PartitionId, History], History],
         stale: StaleFilter,
         is_valid_source: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
+        *,
+        on_refused: Callable[[ItemKey], None],
+        on_patch_refused: Callable[[ItemKey], None],
+        is_paused: Callable[[ItemKey], bool],
+        may_unblock_gc: Callable[[PartitionId], bool],
     ) -> None:
         """`ready` is the live set of readable partitions. `forgetting` adds to a history the gap of
         dots that this node may have forgotten. `is_valid_source` returns whether this replica is a
@@ -128,11 +133,10 @@ class Replica:
         """Protocol 9 scans declined because of corrupt records, by partition."""
         self.damaged: list[ItemKey] = []
         """Corrupt keys. The kernel drains this list and repairs them."""
-        self.on_refused: Callable[[ItemKey], None] = lambda key: None
-        self.on_patch_refused: Callable[[ItemKey], None] = lambda key: None
-        self.is_paused: Callable[[ItemKey], bool] = lambda key: False
+        self.on_refused, self.on_patch_refused = on_refused, on_patch_refused
+        self.is_paused = is_paused
         """Returns whether the copying of an item's tree is paused for lack of space."""
-        self.may_unblock_gc: Callable[[PartitionId], bool] = lambda partition: False
+        self.may_unblock_gc = may_unblock_gc
         """Returns whether a full disk takes a partition's values, as tombstone GC needs them."""
         self.awaited: dict[ItemKey, float] = {}
         """Items with a refused patch (`dynamo.repair.copies`), until a whole record arrives."""

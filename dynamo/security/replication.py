@@ -90,7 +90,7 @@ class PolicyService(Component):
     ) -> None:
         """`actor` must be unique to this run of the node."""
         self._peers, self._actor, self._store, self._config = peers, actor, store, config
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None]
         self.was_corrupt = False
         try:
             self.policy = load_policy(store.get_meta)

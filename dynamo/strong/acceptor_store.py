@@ -118,6 +118,8 @@ class AcceptorStore(Component):
         announce_delta: Callable[[ItemKey, int], None] = lambda key, delta: None,
         *,
         is_joining: bool = False,
+        on_accept: Callable[[AcceptRequest, Sequence[Decision]], None],
+        admit_prepares: AdmitPrepares,
     ) -> None:
         """`abstains` returns why this node cannot vote in a partition, or an empty string. Corrupt
         register keys are appended to `damaged` for repair. `holds` returns why a table must accept
@@ -126,9 +128,9 @@ class AcceptorStore(Component):
         and so does `announce_delta`, which takes the XOR of the old and the new hash."""
         self._delay, self._announce, self._is_joining = delay, announce, is_joining
         self._announce_delta = announce_delta
-        self.on_accept: Callable[[AcceptRequest, Sequence[Decision]], None] = lambda *_: None
+        self.on_accept = on_accept
         """Called with each accept request and its refusal, which is empty if it is stored."""
-        self.admit_prepares: AdmitPrepares = lambda source, requests, now_ms: requests
+        self.admit_prepares = admit_prepares
         """Returns the prepares to answer now. It passes the others to `answer_prepares` later."""
         self.removals: dict[PartitionId, int] = {}
         """The number of registers removed in each partition."""

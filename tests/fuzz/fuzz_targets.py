@@ -19,6 +19,7 @@ from dynamo.kernel.handshake import RolledBack
 from dynamo.kernel.node_core import build_initial_topology
 from dynamo.messages.registry import parse
 from dynamo.metrics import Metrics
+from dynamo.testing.cluster.node import stub_runtime
 from dynamo.wire import (
     Callbacks,
     FrameDecoder,
@@ -115,7 +116,9 @@ async def _serve(reads: list[bytes], *, is_guarded: bool) -> None:
     opener = partial(open_store, me)
     check = SettingsCheck(config, me.name, None, is_recorded=False)
     store, boot, core, _ = await _open_core(config, me, True, opener, _find_origin, check, metrics)
+    stub_runtime(core)
     node = Node(config, core, store, boot, me.name, metrics)
+    node.start_commit = lambda: None
     callbacks = Discovery(node).wrap(Callbacks(node.hello, node.opened, node.received, node.lost))
     if is_guarded:
         node.tracer = NodeTracer(node)

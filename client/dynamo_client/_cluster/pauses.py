@@ -28,7 +28,7 @@ class PauseDetector:
         """Before this time `check` returns False, so a hot path need not call it."""
         self.noticed_ms = -inf
         self.is_resuming = False
-        self.on_pause: Callable[[float, float], None] = lambda pause_ms, missed_ms: None
+        self.on_pause: Callable[[float, float], None]
         """Called with a pause's greatest length, and the part that the monotonic clock missed."""
         self._checked_ms = self._wall_offset_ms = self._pause_ms = 0.0
 

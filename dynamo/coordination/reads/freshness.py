@@ -34,7 +34,7 @@ class Freshness:
         self.watchers: dict[Source, None] = {}
         self.check_ms = 0.0
         """When `refresh` is next due."""
-        self.find_own: Callable[[float], frozenset[TableId]] = lambda now_ms: frozenset()
+        self.find_own: Callable[[float], frozenset[TableId]]
         self._watched: set[NodeId] = set()
 
     def refresh(self, now_ms: float) -> list[Send]:

@@ -139,14 +139,16 @@ class EpochPaxos:
         me: Voter,
         state: EpochState,
         may_follow: Callable[[Topology, Topology], bool] = is_valid_successor,
+        *,
+        list_substitutes: Callable[[], Collection[NodeId]],
+        rewind: Callable[[Topology], Topology],
     ) -> None:
-        """`may_follow(before, after)` checks that a topology is a valid successor."""
+        """`may_follow(before, after)` checks that a topology is a valid successor.
+        `list_substitutes` returns the reverted members that count for this node's vote in a
+        unanimous round. `rewind` amends its epoch, because most nodes have gone back in time."""
+        self.list_substitutes, self.rewind = list_substitutes, rewind
         self._me, self._state, self._may_follow = me, state, may_follow
         self.round_trips = RoundTrips()
-        self.list_substitutes: Callable[[], Collection[NodeId]] = tuple
-        """Returns the reverted members that count in a unanimous round for this node's vote."""
-        self.rewind: Callable[[Topology], Topology] = lambda planned: planned
-        """Amends the epoch of such a round, because most of the cluster has gone back in time."""
         self._proposal: _Proposal | None = None
         self._proposer: Proposer | None = None
         self._counter = state.acceptor.promised.counter

@@ -115,10 +115,22 @@ class ReconfigurationManager(Component):
         limits: Limits,
         addresses: Addresses,
         upgrades: UpgradeManager,
+        *,
+        lacking: Callable[[], dict[PartitionId, str]],
+        hints: Callable[[], int],
+        in_sync_since: Callable[[float], bool],
     ) -> None:
-        """`addresses` are those in this node's own configuration."""
+        """`addresses` are those in this node's own configuration. `lacking` returns the partitions
+        still to copy, with reasons; `hints`, how many to deliver before this node may leave; and
+        `in_sync_since`, whether anti-entropy has matched all co-owners since a time."""
+        self.lacking, self.hints, self.in_sync_since = lacking, hints, in_sync_since
         self._me, self._store, self._limits = me, store, limits
-        self._epochs = EpochPaxos(me, state)
+        self._epochs = EpochPaxos(
+            me,
+            state,
+            list_substitutes=self._list_substitutes,
+            rewind=lambda planned: self._build_context().rewinder.rewind_cluster(planned),
+        )
         self._configured = addresses
         self.announced: Addresses = {}
         """What members announced in their handshakes; it overrides the ring and cluster.yml."""
@@ -151,13 +163,7 @@ class ReconfigurationManager(Component):
         """The same for a joining node. `JoinCheck` sets it."""
         self._barrier = self._compute_barrier()
         self._report_ms = 0.0
-        self.lacking: Callable[[], dict[PartitionId, str]] = dict
-        """Returns the partitions still to copy, with reasons. NodeCore sets these callbacks."""
-        self.hints: Callable[[], int] = int
-        """Returns the number of hints to deliver before this node may leave."""
-        self.in_sync_since: Callable[[float], bool] = lambda _: False
-        """Returns whether anti-entropy has matched all co-owners since the given time."""
-        self.draw_id_gap: Callable[[], int] = int
+        self.draw_id_gap: Callable[[], int]
         """Returns how many table ids a new or restored cluster skips. The runtime sets it."""
         self.admit: Callable[[Source, AdminRequest, Topology], bool] = lambda *_: True
         """The runtime's check of a planned command, which raises as planning does. After False, the
@@ -170,8 +176,6 @@ class ReconfigurationManager(Component):
         """The members that are rebuilding on images. NodeCore updates it in place."""
         self.was_closed = False
         """See `CommandContext`. NodeCore sets it."""
-        self._epochs.list_substitutes = self._list_substitutes
-        self._epochs.rewind = lambda planned: self._build_context().rewinder.rewind_cluster(planned)
         self._wall_ms = 0
         """The time of the latest command or Paxos message."""
         self._hints_ended_ms: float | None = None

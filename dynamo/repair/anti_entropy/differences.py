@@ -19,12 +19,12 @@ hot ones, and costs memory while trees differ."""
 
 
 class Differences:
-    def __init__(self) -> None:
+    def __init__(self, on_equal: Callable[[TreeName], None]) -> None:
         self._trees: dict[tuple[NodeId, TreeName], tuple[float, dict[tuple[int, int], float]]] = {}
         """The time of the last comparison, and since when each (leaf, local hash) has differed."""
         self.disputed: set[tuple[NodeId, TreeName]] = set()
         """Trees in which the co-owner has a value that a pass does not copy (`missing_values`)."""
-        self.on_equal: Callable[[TreeName], None] = lambda name: None
+        self.on_equal = on_equal
 
     def record(
         self, peer: NodeId, name: TreeName, tree: HashTree, leaves: Iterable[int], now_ms: float

@@ -132,9 +132,9 @@ class MerkleTrees:
         self._partitions = ring.partitions
         self.forest: Forest = store.forest
         self.prefetcher: Prefetcher = store.prefetcher
-        self.lost: Callable[[PartitionId], None] = lambda _: None
+        self.lost: Callable[[PartitionId], None]
         """Called with the partition when a record is found corrupt or missing."""
-        self.swept: Callable[[PartitionId], None] = lambda _: None
+        self.swept: Callable[[PartitionId], None]
         """Called with a partition whose last rows a sweep has read."""
         self.on_rescan: Callable[[PartitionId], None] = lambda _: None
         """Called with a partition whose trees were cleared."""

@@ -88,6 +88,7 @@ class ArchiveService(Component):
         epoch: Callable[[], int],
         protocol: Callable[[], int],
         policy: Callable[[], bytes],
+        may_log_deleted_values: Callable[[], bool],
     ) -> None:
         """`stream` names the log, and must change whenever group numbers may be reused."""
         self._store, self._actor, self._stream, self._bytes_max = store, actor, stream, bytes_max
@@ -99,7 +100,7 @@ class ArchiveService(Component):
         self._tables, self._trials = TableReports(), TrialReports(store)
         self._offers = LogOffers(store)
         self._origin: dict[str, Any] = {}
-        self.may_log_deleted_values: Callable[[], bool] = lambda: False
+        self.may_log_deleted_values = may_log_deleted_values
         """While this returns True, no archiver gets the lease, as if the node were down."""
         self.up_since_ms = 0
         """Names a time in which some node has always run. A rolling restart keeps it."""

@@ -74,6 +74,8 @@ class Transfers(Rebuild):
         start: CopyStart | None = None,
         kept: frozenset[PartitionId] = frozenset(),
         pack_leaves: Callable[[NodeId, PartitionId], PackedLeaves | None] | None = None,
+        *,
+        knows_all_tables: Callable[[], bool],
     ) -> None:
         """`copied` and `kept` are the progress from before a restart. `holds` returns whether a
         node has persisted the joint epoch. `start` defaults to the epoch of `old`. `pack_leaves`
@@ -123,7 +125,7 @@ class Transfers(Rebuild):
         self._late_leavers = frozenset[NodeId]()
         self._unlinked_leavers = frozenset[NodeId]()
         self._began_ms: float | None = None
-        self.knows_all_tables: Callable[[], bool] = lambda: True
+        self.knows_all_tables = knows_all_tables
         """Returns whether no earlier incarnation can have stored a table that this one lacks."""
         self._may_begin = True
 

@@ -110,8 +110,9 @@ class PassHost(Protocol):
     pulling: set[TreeName]
     """The trees that any pass of this node is pulling."""
     absorb: Callable[[ItemKey, bytes], bool]
-    wall_ms: Callable[[], int]
     job: Job
+
+    def wall_ms(self) -> int: ...
 
     def build_header(self, kind: int, peer: NodeId) -> tuple[int, int, int, bool]:
         """Return the first fields of a new request."""

@@ -58,7 +58,7 @@ class PassResponder:
         self._trees, self._in_sync, self._stable = state.trees, state.in_sync, state.stable_vectors
         self.local: Collection[NodeId] = ()
         """Peers that get whole records, and whose equal roots count as a match here too."""
-        self.on_all_equal: Callable[[NodeId], None] = lambda peer: None
+        self.on_all_equal: Callable[[NodeId], None]
 
     def compare(self, peer: NodeId, request: ComparePass, now_ms: float) -> PassDiffers:
         """Return the tree nodes whose local hashes differ."""

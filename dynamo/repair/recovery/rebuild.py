@@ -131,9 +131,9 @@ class Rebuild(PacedComponent):
         """With regions: the sources that were found to be rebuilding themselves."""
         self._unusable: dict[PartitionId, set[NodeId]] = {}
         """For the status: the sources whose last page did not count, because they rebuild too."""
-        self.merge: Callable[[NodeId, ReplicaPage, float], Sequence[Decision]] = lambda *_: ()
+        self.merge: Callable[[NodeId, ReplicaPage, float], Sequence[Decision]]
         """Called with the rest of a page, as if its source had just sent it."""
-        self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None] = lambda *_: None
+        self.on_copied: Callable[[PartitionId, Sequence[NodeId]], None]
         """Called with a partition and the sources read, before its completion is logged."""
 
     def missing(self) -> int:

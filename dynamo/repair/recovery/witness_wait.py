@@ -18,7 +18,7 @@ class WitnessWait(Component):
 
     def __init__(self, timeout_ms: float) -> None:
         self.awaited: set[NodeId] = set()
-        self.on_confirmed: Callable[[], None] = lambda: None
+        self.on_confirmed: Callable[[], None]
         """Called when a peer has accepted this start and none is awaited."""
         self.extension_ms = 0
         """Added to the timeout once a witness has refused this start for the time being."""

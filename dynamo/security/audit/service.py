@@ -44,7 +44,7 @@ class AuditService(Component):
 
     def __init__(self, peers: Peers, store: RecordStore, *, has_authorization: bool) -> None:
         self._peers, self._store, self._has_authorization = peers, store, has_authorization
-        self.on_entry: Callable[[str, AuditEntry], None] = lambda log, entry: None
+        self.on_entry: Callable[[str, AuditEntry], None]
         """Called with each new entry; `deadline` may have changed."""
         self._logs = {name: AuditLog(name, store) for name in LOGS}
         self._durable = {name: log.head for name, log in self._logs.items()}

@@ -38,6 +38,7 @@ from dynamo.ring.hashing import partition_of, token_of
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import Engine
 from dynamo.testing.cluster.cluster import build_first_ring
+from dynamo.testing.cluster.node import stub_runtime
 
 WALL_MS = 1_700_000_000_000
 """The default wall-clock time at monotonic time zero."""
@@ -115,6 +116,7 @@ class InMemoryCluster:
         metrics = metrics or Metrics()
         self.stores[name] = store
         self.cores[name] = NodeCore(config, identity, store, metrics, membership, missing)
+        stub_runtime(self.cores[name])
 
     def stop_node(self, name: NodeId, reason: str) -> None:
         """Stop a node and close its links. Its store remains."""

@@ -49,6 +49,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.codec import decode_record
 from dynamo.records.record import is_stripped, supersedes
 from dynamo.repair.recovery.boot import Boot, boot, read_disk_state
@@ -73,6 +74,17 @@ REJOIN_REQUIRED = "must rejoin"
 OUTCOME_KINDS = frozenset((PUT_RESPONSE, OUTCOME_RESPONSE, FAILED))
 FORMER_MEMBER_GRACE_MS = 2000.0
 """How long links to former members stay open."""
+
+
+def stub_runtime(core: NodeCore) -> None:
+    """Set the callbacks that only a real node has a use for."""
+    reports, load = core.diagnostics, core.kernel.state.load
+    reports.describe, reports.configure_log = lambda _: {}, lambda _: {}
+    reports.describe_load = lambda *_: {}
+    core.on_epoch = core.on_adopted = core.policies.on_change = lambda: None
+    core.audit.on_entry, load.on_slow = lambda *_: None, lambda _: None
+    load.find_caller, load.find_version = lambda *_: Caller(), lambda _: PROTOCOL_MAX
+    core.reconfiguration.draw_id_gap = lambda: 0
 
 
 class OutcomeChecker(Protocol):
@@ -176,6 +188,7 @@ class Process:
         self.core = core = NodeCore(
             environment.config, identity, engine, metrics, membership, decided.missing
         )
+        stub_runtime(core)
         core.governor.read_clock_ms = count(0.0, SLICE_COST_MS).__next__
         core.archive.identify_store("", (*decided.history, decided.number))
         core.guard_against_rollback(decided)

@@ -151,8 +151,8 @@ class Disk:
         """Whether the disk was rolled back and the node has not detected it yet."""
         self.others: dict[str, Disk] = {}
         """All disks of the cluster by node name, including this one."""
-        self.owners: Callable[[ItemKey], Collection[str]] = lambda key: self.others.keys()
-        self.is_dropped: Callable[[ItemKey], bool] = lambda _: False
+        self.owners: Callable[[ItemKey], Collection[str]]
+        self.is_dropped: Callable[[ItemKey], bool]
         self.dropping: set[ItemKey] = set()
         """Hints whose removal is not durable yet: after a crash they may be there or not."""
         self.hinted: set[ItemKey] = set()

@@ -42,6 +42,7 @@ class CloneFaults:
 
     def _start_copy(self, original: Machine) -> Process:
         disk = Disk(self._world, original.name, self._cluster.options)
+        disk.owners, disk.is_dropped = lambda key: (), lambda key: False
         disk.replace(original.disk.image()._replace(durable={}))
         clock = WallClock(self._world, CLOCK_OFFSET_MS)
         copy = Process(self._cluster, original.name, disk, clock, lambda *_: None)

@@ -32,9 +32,17 @@ class Listener:
     """A server to which generated `add_…Servicer_to_server` functions can add services."""
 
     def __init__(
-        self, options: GrpcOptions, tls: Wrapper | None = None, trace: TraceCall | None = None
+        self,
+        options: GrpcOptions,
+        tls: Wrapper | None = None,
+        trace: TraceCall | None = None,
+        *,
+        authenticate: Callable[[Call], None] = lambda call: None,
+        intercept: Callable[[str, Any], Any] = lambda path, method: method,
     ) -> None:
-        """`tls` wraps each new connection; it must offer `h2` through ALPN.
+        """`tls` wraps each new connection; it must offer `h2` through ALPN. `authenticate` raises
+        CallAborted if a call lacks the credentials to send a large message. `intercept` replaces
+        each handler as it is added.
 
         Raises InvalidRequest if the environment asks for a server that is unknown or missing.
         """
@@ -42,10 +50,7 @@ class Listener:
         if self.server == "grpcio":
             log.info("serving gRPC through grpcio, which is slower than ngh2")
         self.options, self.trace = options, trace
-        self.authenticate: Callable[[Call], None] = lambda call: None
-        """Raises CallAborted if a call lacks the credentials to send a large message."""
-        self.intercept: Callable[[str, Any], Any] = lambda path, method: method
-        """Replaces each handler as it is added."""
+        self.authenticate, self.intercept = authenticate, intercept
         self._tls = tls
         self._methods: dict[bytes, Any] = {}
         self._open_calls = 0

@@ -73,7 +73,12 @@ def test_one_of_25_nodes_changes_its_40_workers_alone():
 def test_each_worker_receives_a_new_epoch_once(nodes, workers, partitions):
     first = initial_topology(build_ring(nodes, workers, partitions))
     state = load_epoch_state(None, first, founder=True)
-    members = {name: EpochPaxos(Voter(name, ""), state) for name in first.members}
+    members = {
+        name: EpochPaxos(
+            Voter(name, ""), state, list_substitutes=tuple, rewind=lambda planned: planned
+        )
+        for name in first.members
+    }
     wires, sent, sources = deque(), Counter(), Counter()
 
     def perform(source, effects):

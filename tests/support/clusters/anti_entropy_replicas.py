@@ -72,6 +72,10 @@ class Owner:
             self.metrics,
             lambda _, history: history,
             state.stable_vectors,
+            on_refused=lambda key: None,
+            on_patch_refused=lambda key: None,
+            is_paused=lambda key: False,
+            may_unblock_gc=lambda partition: False,
         )
         self.replica = replica
         ids = count(first)
@@ -87,6 +91,8 @@ class Owner:
             lambda _: 0,
             links=self.link_versions,
         )
+        self.passes.is_backlog_arriving = lambda: False
+        self.trees.swept = lambda partition: None
         self.exchange = AntiEntropy(state, self.passes)
         self.handlers = self.exchange.handlers() | self.passes.handlers()
         self.handlers[ReplicaPage] = self.passes.on_response

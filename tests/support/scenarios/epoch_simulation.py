@@ -72,7 +72,13 @@ class EpochSimulation:
         """Start a node from its durable state."""
         machine = self.machines[name]
         if machine.epochs is None:
-            machine.epochs = EpochPaxos(Voter(name, machine.life), self.kept(name), lambda *_: True)
+            machine.epochs = EpochPaxos(
+                Voter(name, machine.life),
+                self.kept(name),
+                lambda *_: True,
+                list_substitutes=tuple,
+                rewind=lambda planned: planned,
+            )
             self.link_all(name)
 
     def kept(self, name: NodeId) -> EpochState:

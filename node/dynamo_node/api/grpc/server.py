@@ -111,8 +111,7 @@ async def start_grpc(
     """
     ids = OperationIds(secrets.randbits(64), options.skew_ms_max, wall_ms or _wall_ms)
     api = ApiService(node, ids, options.calls_max, guard, status)
-    server = Listener(options, tls, trace)
-    server.authenticate = partial(authenticate_early, api)
+    server = Listener(options, tls, trace, authenticate=partial(authenticate_early, api))
     transactions = node.transaction_service if isinstance(node, TransactionalNode) else None
     health_servicer = add_services(server, api, transactions)
     try:

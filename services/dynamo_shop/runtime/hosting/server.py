@@ -90,11 +90,10 @@ def new_server(
         connections_max=CONNECTIONS_MAX,
         connection_age_ms=read_connection_age_ms(),
     )
-    server = Listener(options, security.tls if security else None)
     traffic = {name: service.traffic for service in services for name in service.grpc_names}
     check_access = security.check_access if security else None
-    server.intercept = Interceptor(calls.metrics, traffic, check_access).wrap
-    return server
+    intercept = Interceptor(calls.metrics, traffic, check_access).wrap
+    return Listener(options, security.tls if security else None, intercept=intercept)
 
 
 async def start_server(

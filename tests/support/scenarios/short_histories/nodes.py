@@ -172,7 +172,19 @@ class Nodes:
 
     def _open_replica(self, node):
         tables, vectors = {1: self._config.tables[0]}, self._load_vectors(node)
-        return Replica(Store(node.data), tables, self.window, (), self._metrics, None, vectors)
+        return Replica(
+            Store(node.data),
+            tables,
+            self.window,
+            (),
+            self._metrics,
+            None,
+            vectors,
+            on_refused=lambda key: None,
+            on_patch_refused=lambda key: None,
+            is_paused=lambda key: False,
+            may_unblock_gc=lambda partition: False,
+        )
 
     def _load_vectors(self, node):
         names = [self._tree]

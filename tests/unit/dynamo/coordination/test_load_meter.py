@@ -32,6 +32,7 @@ from dynamo.model.ranges import build_query_range
 from dynamo.model.types import NodeId, PartitionId, TableId
 from dynamo.operations.load import members
 from dynamo.operations.load.summary import LoadReport, summarize_load
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import WALL_MS, InMemoryCluster
 
@@ -50,6 +51,18 @@ def put(table: int, key: bytes, value: bytes) -> tuple[Any, ...]:
     return PUT, 1, 0, 0, table, key, b"", None, value, b"", 0, False, False, 0
 
 
+def build_meter() -> LoadMeter:
+    meter = LoadMeter("n1")
+    meter.find_caller, meter.find_version = lambda *_: Caller(), lambda _: PROTOCOL_MAX
+    meter.on_slow = meter.on_read = lambda _: None
+    return meter
+
+
+def test_a_missing_callback_is_not_taken_for_a_malformed_message() -> None:
+    with pytest.raises(AssertionError, match="never assigned"):
+        LoadMeter("n1").count(Caller(), [get(CART, b"k")] * 100, TABLES, 0.0, 0.0)
+
+
 def report(meter: LoadMeter, now_ms: float, seconds: int = 10) -> LoadReport:
     covered_s, rates, callers = meter.measure_rates(seconds, 0.0, now_ms)
     traffic = {TABLES[TableId(id)].name: each for id, each in rates.items()}
@@ -63,7 +76,7 @@ def report(meter: LoadMeter, now_ms: float, seconds: int = 10) -> LoadReport:
 @pytest.mark.parametrize("per_s", [50, 20_000])
 def test_estimates_are_within_ten_percent(per_s: int) -> None:
     """A table with Zipf keys, beside one that gets a request a second."""
-    meter, random, count = LoadMeter("n1"), Random(per_s), 10 * per_s
+    meter, random, count = build_meter(), Random(per_s), 10 * per_s
     weights = list(accumulate(1 / rank for rank in range(1, 1001)))
     keys = random.choices([b"%d" % rank for rank in range(1000)], cum_weights=weights, k=count)
     for first in range(0, count, 10):
@@ -87,7 +100,7 @@ def test_estimates_are_within_ten_percent(per_s: int) -> None:
 
 
 def test_only_the_window_counts() -> None:
-    meter = LoadMeter("n1")
+    meter = build_meter()
     for second in range(200):
         meter.count(APP, [get(CART, b"k")] * (100 if second < 170 else 10), TABLES, 0, second * 1e3)
     assert report(meter, 200_000.0).tables["cart"].reads_per_s == 10
@@ -96,7 +109,7 @@ def test_only_the_window_counts() -> None:
 
 
 def test_a_direct_read_counts_once_and_any_part_of_it_can_be_slow() -> None:
-    meter, key = LoadMeter("n1"), item_key(PartitionId(0), CART, b"k\x00", b"s")
+    meter, key = build_meter(), item_key(PartitionId(0), CART, b"k\x00", b"s")
     for known in None, DIGEST_ONLY, REPEATED:
         meter.count(APP, [(REPLICA_GET, 1, key, known)], TABLES, 0.0 if known is None else 150.0, 1)
     assert report(meter, 1000.0).tables["cart"].reads_per_s == 1
@@ -124,7 +137,7 @@ async def test_an_older_member_is_sent_nothing_new() -> None:
 
 
 def test_latency_quantiles() -> None:
-    meter, key = LoadMeter("n1"), item_key(PartitionId(0), CART, b"k", b"")
+    meter, key = build_meter(), item_key(PartitionId(0), CART, b"k", b"")
     for took_ms in range(1, 1001):
         meter.time(WRITE, key, 0.0, took_ms / 10)
     took = report(meter, 1000.0).tables["cart"].latency[WRITE]
@@ -145,7 +158,7 @@ def test_latency_quantiles() -> None:
     ],
 )
 def test_malformed_messages_name_no_key(message: Any) -> None:
-    meter = LoadMeter("n1")
+    meter = build_meter()
     for took_ms in (0.0, 500.0) * 10:
         meter.count(APP, [message], TABLES, took_ms, 1.0)
     assert not any(table.hottest for table in report(meter, 2.0).tables.values())
@@ -153,7 +166,7 @@ def test_malformed_messages_name_no_key(message: Any) -> None:
 
 
 def test_a_malformed_batch_leaves_later_samples_alone() -> None:
-    meter = LoadMeter("n1")
+    meter = build_meter()
     for rows in [(1, 2)] * 3, [(b"k", b"")]:
         meter.count(APP, [(BATCH_GET, 1, 0, 0, CART, rows, 0)], TABLES, 0.0, 1.0)
     assert meter.measure_rates(10, 0.0, 1000.0)[1][CART].keys == [KeyCount(b"k", b"", 1.0, 0.0)]
@@ -164,7 +177,7 @@ def test_memory_is_bounded() -> None:
     """Every request has a new caller and a new key of the largest size, in 200 tables."""
     tables = {TableId(id): replace(TABLES[CART], id=TableId(id)) for id in range(1, 201)}
     tracemalloc.start()
-    meter = LoadMeter("n1")
+    meter = build_meter()
     for number in range(14_500):
         now_ms = min(number * 5.0, 64_000.0)
         message = put(number % 200 + 1, b"%02000d" % number, bytes(number % 1000))

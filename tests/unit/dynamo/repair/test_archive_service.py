@@ -41,7 +41,9 @@ ORDERS = TableConfig("tx.orders", 1, conflict_rule="strong")
 class Node:
     def __init__(self, store: MemoryEngine | None = None, protocol: int = 11) -> None:
         self.store, self.now_ms = store or MemoryEngine(), 0.0
-        self.service = ArchiveService(self.store, "n1/a", "log", 1, int, lambda: protocol, bytes)
+        self.service = ArchiveService(
+            self.store, "n1/a", "log", 1, int, lambda: protocol, bytes, bool
+        )
 
     def send(self, message: Any, client: int = 1) -> Any:
         now = Instant(self.now_ms, 0)

@@ -79,6 +79,10 @@ class Node:
             metrics,
             lambda _, history: history,
             self.state.stable_vectors,
+            on_refused=lambda key: None,
+            on_patch_refused=lambda key: None,
+            is_paused=lambda key: False,
+            may_unblock_gc=lambda partition: False,
         )
         self.absorb, ids = replica.repair, count(1).__next__
         self.local = SimpleNamespace(
@@ -87,6 +91,7 @@ class Node:
         self.passes = RecordPasses(
             self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80, links={}
         )
+        self.passes.is_backlog_arriving = lambda: False
         self.handlers = self.passes.handlers()
 
 

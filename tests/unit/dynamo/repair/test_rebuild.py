@@ -45,6 +45,7 @@ class World:
         ids = count(4, 4)
         self.rebuild = kind(ME, ring, tables, missing, lambda: next(ids), lambda: self.has_room)
         self.rebuild.job, self.has_room = CountedJob(), True
+        self.rebuild.on_copied = lambda partition, sources: None
         self.up = set(names[1:])
         self.now_ms = 0.0
         self.requests: list[tuple[NodeId, ReplicaScan]] = []

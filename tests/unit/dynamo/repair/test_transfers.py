@@ -70,7 +70,9 @@ class JoiningNode:
             self.holding.__contains__,
             lambda: next(ids),
             self.store,
+            knows_all_tables=lambda: True,
         )
+        self.transfers.on_copied = lambda partition, sources: None
         self.now_ms = 0.0
         self.requests: list[tuple[NodeId, ReplicaScan]] = []
 
@@ -179,6 +181,7 @@ def test_unchanged_owner_copies_nothing() -> None:
         lambda _: True,
         lambda: 0,
         ManualSyncStore(),
+        knows_all_tables=lambda: True,
     )
     assert staying.total == 0
     assert staying.lacking() == {}

@@ -49,7 +49,9 @@ class DamagedEngine(MemoryEngine):
 
 
 def trees_over(engine: MemoryEngine) -> MerkleStore:
-    return MerkleStore(engine, RING, NodeId("n1"), TABLES)
+    trees = MerkleStore(engine, RING, NodeId("n1"), TABLES)
+    trees.lost = trees.swept = lambda partition: None
+    return trees
 
 
 def build_all(trees: MerkleStore) -> MerkleStore:

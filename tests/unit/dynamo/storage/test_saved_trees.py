@@ -103,7 +103,7 @@ class TreeHistory(History):
     def wrap(self) -> None:
         tables = [TableConfig(f"t{t}", TableId(t), n, 1, 1) for t, n in self.factors.items()]
         self.trees = MerkleStore(self.store.engine, self.ring, ME, tuple(tables))
-        self.trees.lost = self.lost.append
+        self.trees.lost, self.trees.swept = self.lost.append, lambda partition: None
 
 
 @pytest.fixture

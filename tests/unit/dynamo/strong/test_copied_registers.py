@@ -80,7 +80,16 @@ def test_a_reverted_node_copies_from_an_image_all_but_what_it_has_collected() ->
     store = MemoryEngine()
     floors = Floors(store, lambda table: False)
     floors.verified = encode_floors({1: Floor(ONE, changes=2)})
-    acceptors = AcceptorStore(state, "a", store, lambda partition: "", [], floors)
+    acceptors = AcceptorStore(
+        state,
+        "a",
+        store,
+        lambda partition: "",
+        [],
+        floors,
+        on_accept=lambda *_: None,
+        admit_prepares=lambda source, requests, now_ms: requests,
+    )
     copies = RegisterCopies(
         state,
         store,

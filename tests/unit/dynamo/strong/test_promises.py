@@ -72,7 +72,14 @@ class Owner:
     def rebuild_kernel(self):
         self.floors, self.abstains = Floors(self.store, lambda table: False), ""
         acceptor = AcceptorStore(
-            self._view, "a", self.store, lambda partition: self.abstains, [], self.floors
+            self._view,
+            "a",
+            self.store,
+            lambda partition: self.abstains,
+            [],
+            self.floors,
+            on_accept=lambda *_: None,
+            admit_prepares=lambda source, requests, now_ms: requests,
         )
         self._handlers = acceptor.handlers()
 

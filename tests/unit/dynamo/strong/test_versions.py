@@ -184,7 +184,16 @@ def test_value_replaced_before_the_sync_is_not_acknowledged() -> None:
     """It could never return the replaced value from its log."""
     store = MemoryEngine()
     state = MembershipCluster().cores[N1].kernel.state
-    owner = AcceptorStore(state, Actor("n1/a"), store, lambda _: "", [], Floors(store, bool))
+    owner = AcceptorStore(
+        state,
+        Actor("n1/a"),
+        store,
+        lambda _: "",
+        [],
+        Floors(store, bool),
+        on_accept=lambda *_: None,
+        admit_prepares=lambda source, requests, now_ms: requests,
+    )
     ask = owner.handlers()[AcceptRequest]
     for counter in (1, 5):
         value = encode_register(register.Register(counter))
