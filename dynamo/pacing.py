@@ -16,11 +16,14 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple, TypeVar
 
-STEP_MS, IDLE_STEP_MS = 2.0, 20.0
+STEP_MS, IDLE_STEP_MS = 1.0, 20.0
 """The length of a step beside clients, and without any. Raising them speeds up jobs; lowering them
 shortens the wait of a request that arrives during a step."""
-WAIT_MS = 2.5
+WAIT_MS = 1.0
 """The mean wait behind steps that requests may have. Raising it favours jobs over clients."""
+BULK_DUTY = 0.4
+"""The `Pace.duty` of jobs that copy data. They begin abruptly, and the governor reacts only after
+an interval. Raising it: they end sooner, and delay more requests at their start."""
 CROWD_REQUESTS, CROWD_WEIGHT = 3, 16.0
 """A wait counts once for each this many requests that arrive together, up to this weight. Under a
 heavy load, a step delays more requests rather than each for longer, and so costs throughput."""

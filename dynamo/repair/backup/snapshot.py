@@ -85,7 +85,7 @@ class _View:
 
 
 class SnapshotService(PacedComponent):
-    pace = Pace("snapshot", duty=0.25)
+    pace = Pace("snapshot", duty=0.15)
     """A backup reads on all nodes at once, so no quorum avoids its steps."""
 
     def __init__(

@@ -20,7 +20,7 @@ from dynamo.component import Handler, PacedComponent
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.kv import REPLICA_PUT, HintPut, ReplicaPut
 from dynamo.model.types import Instant, ItemKey, NodeId
-from dynamo.pacing import Pace
+from dynamo.pacing import BULK_DUTY, Pace
 from dynamo.repair.handoff.hints import Hint, HintStore
 
 WINDOW_MIN, WINDOW_MAX = 4, 64
@@ -107,7 +107,7 @@ class _Delivery:
 class HintDelivery(PacedComponent):
     """Runs one delivery per linked owner that has hints."""
 
-    pace = Pace("handoff", share_min=0.125)
+    pace = Pace("handoff", share_min=0.125, duty=BULK_DUTY)
 
     def __init__(
         self,

@@ -56,7 +56,7 @@ PAGE_ROOM_BYTES = 2 << 20
 class Transfers(Rebuild):
     """The partitions that this node gains and has not yet copied."""
 
-    pace = Rebuild.pace._replace(kind="transfers", duty=0.5)
+    pace = Rebuild.pace._replace(kind="transfers", share_min=0.3)
     """Slower than a rebuild, because the old owners keep their copies meanwhile."""
 
     def __init__(

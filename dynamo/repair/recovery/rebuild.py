@@ -33,7 +33,7 @@ from dynamo.messages.kv import (
 from dynamo.messages.registry import Message
 from dynamo.model.placements import Placement, count_owners, intersect, restrict
 from dynamo.model.types import ItemKey, NodeId, PartitionId
-from dynamo.pacing import Pace
+from dynamo.pacing import BULK_DUTY, Pace
 from dynamo.ring.ring import Ring
 
 SCANS_MAX = 2
@@ -88,7 +88,7 @@ class _Quorum(NamedTuple):
 class Rebuild(PacedComponent):
     """Tracks the missing partitions and scans their sources."""
 
-    pace = Pace("rebuild", share_min=0.25)
+    pace = Pace("rebuild", share_min=0.6, duty=BULK_DUTY)
     """Relatively high, because durability is reduced until the rebuild ends."""
 
     def __init__(

@@ -11,7 +11,8 @@ SWITCH_INTERVAL_S = 0.0005
 """How long the event loop may hold the GIL while a storage thread waits. LMDB releases the GIL
 after every item, so Python's default of 5 ms makes checkpoints under load 20 times slower."""
 MALLOC_KEEP_BYTES = 32 << 20
-GC_THRESHOLD = 50_000
+GC_THRESHOLD = 20_000
+"""New objects between two collections. Raising it lengthens their pauses."""
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 
 
