@@ -125,6 +125,9 @@ class Exchanges(Component):
         self.now_ms = now_ms
         return self._run(task, next(task, None))
 
+    def time_out_oldest(self, now_ms: float) -> list[Decision]:
+        return self.start(self._end_wait(next(iter(self.tasks.values()))), now_ms)
+
     def interrupt(self, task: Task, now_ms: float) -> list[Decision]:
         self._end_wait(self.tasks[task])
         self.now_ms = now_ms

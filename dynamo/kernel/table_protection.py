@@ -10,16 +10,17 @@ tables. The entry therefore tells such a drop from a mistaken one, whoever sends
 See design/transactions.md#protecting-tables.
 """
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec import DecodeError, Struct, msgpack
 
-from dynamo.component import Component, Decision, Handler
+from dynamo.component import Decision, Handler
 from dynamo.config import TableConfig, parse_regions
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, Steps, Task
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.limits import ConfigError
 from dynamo.messages.admin.codec import build_request, parse_if_valid
@@ -57,10 +58,9 @@ _FIXED_SETTINGS: Final = ("ttl", "sloppy", "value_bytes_max", "siblings_max")
 
 Write: TypeAlias = StrongPut | StrongIncrement | StrongPop | StrongExpire | StrongTouch
 _Request: TypeAlias = AdminRequest | Write
-_Reads = Generator[QueryKeys | StrongGet, Any, tuple[str, bytes | None]]
-"""Yields reads of the catalog, and returns a transactional table's name and entry."""
 _Judge = Callable[[str, bytes | None], str]
-"""Takes those, and returns why the request is refused, or ""."""
+"""Takes a transactional table's name and entry, and returns why the request is refused, or ""."""
+_Response = TypeVar("_Response")
 
 
 class _Entry(Struct):
@@ -77,15 +77,7 @@ class _Envelope(Struct, array_like=True):
 _decode_envelope: Final = msgpack.Decoder(_Envelope).decode
 
 
-class _Check(NamedTuple):
-    source: Source
-    request: _Request
-    reads: _Reads
-    judge: _Judge
-    until_ms: float = 0.0
-
-
-class TableProtection(Component):
+class TableProtection(Exchanges):
     def __init__(
         self,
         state: CoordinatorState,
@@ -96,11 +88,10 @@ class TableProtection(Component):
         write: Handler,
     ) -> None:
         """`propose` handles the commands that pass, and `write` the writes."""
+        super().__init__()
         self._state, self._port, self._restores = state, port, restores
         self._propose, self._write = propose, write
-        self._checks: dict[int, _Check] = {}
-        self._unsent: list[Decision] = []
-        """Sent by `advance`: local responses come at once, and a scan would nest them deeply."""
+        self._now = Instant(0.0, 0)
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {QueryResponse: self._on_response, StrongResponse: self._on_response}
@@ -139,14 +130,10 @@ class TableProtection(Component):
         name, catalog = self._state.tables[request.table].name, self._state.config.table(CATALOG)
         if catalog is None or not catalog.is_strong:
             return self._write(source, request, now)
-        refusal = system_tables.describe_direct_write(name)
         if name in SHARED:
-            return self._refuse(source, request, refusal)
-        reads = self._read_entry(catalog.id, name)
-        return self._begin(
-            _Check(source, request, reads, lambda _, entry: refusal if _is_in_use(entry) else ""),
-            now,
-        )
+            return self._refuse(source, request, system_tables.describe_direct_write(name))
+        check = self._check(source, request, catalog.id, name, partial(_judge_write, name))
+        return self.start(check, now.monotonic_ms)
 
     def admit(self, source: Source, request: AdminRequest, now: Instant) -> Sequence[Decision]:
         """Pass an admin command on, refuse it, or first read the catalog."""
@@ -159,13 +146,14 @@ class TableProtection(Component):
         table, catalog = tables.get(name), tables.get(CATALOG)
         if table is None or catalog is None or not catalog.is_strong:
             return self._propose(source, request, now)
-        reads = self._read_entry(catalog.id, name)
         if isinstance(command, AlterTable):
             if harm := _find_harm(table, command.options):
                 return self._refuse(source, request, f"{_describe(name)}; {harm}")
             if left := self._list_left_regions(table, command.options):
                 judge = partial(self._judge_departure, left)
-                return self._begin(_Check(source, request, reads, judge), now)
+                return self.start(
+                    self._check(source, request, catalog.id, name, judge), now.monotonic_ms
+                )
             return self._propose(source, request, now)
         if name in SHARED:
             if not any(each.startswith(ITEMS_PREFIX) for each in tables):
@@ -174,21 +162,8 @@ class TableProtection(Component):
             return self._refuse(source, request, f"{_describe(name)}; {remedy}")
         if not command.id:  # the verdict is for this table
             request = build_request(DropTable(name, table.id), request.epoch, request.id)
-        return self._begin(_Check(source, request, reads, partial(_judge_drop, name)), now)
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        decisions, self._unsent = self._unsent, []
-        for id in [id for id, check in self._checks.items() if check.until_ms <= now_ms]:
-            decisions += self._give_up(id)
-        return decisions
-
-    def deadline(self) -> float | None:
-        if self._unsent:
-            return 0.0
-        return min((check.until_ms for check in self._checks.values()), default=None)
-
-    def fail_in_flight(self, now_ms: float) -> list[Decision]:
-        return [decision for id in list(self._checks) for decision in self._give_up(id)]
+        check = self._check(source, request, catalog.id, name, partial(_judge_drop, name))
+        return self.start(check, now.monotonic_ms)
 
     def _list_left_regions(self, table: TableConfig, options: Options) -> list[str]:
         """Return the regions out of which an alteration would move a transactional table."""
@@ -209,53 +184,61 @@ class TableProtection(Component):
             return str(error)
         return ""
 
-    def _read_entry(self, catalog: TableId, internal: str) -> _Reads:
+    def _check(
+        self, source: Source, request: _Request, catalog: TableId, internal: str, judge: _Judge
+    ) -> Task:
+        if len(self.tasks) >= CHECKS_MAX:
+            yield from self._defer(source, request, f"too many requests are waiting for {CATALOG}")
+            return
+        try:
+            refusal = judge(*(yield from self._read_entry(catalog, internal)))
+        except Interrupted:
+            yield from self._defer(
+                source, request, f"cannot read {CATALOG} to see who uses the table"
+            )
+            return
+        handle = self._propose if isinstance(request, AdminRequest) else self._write
+        yield from (
+            self._refuse(source, request, refusal)
+            if refusal
+            else handle(source, request, self._now)
+        )
+
+    def _read_entry(self, catalog: TableId, internal: str) -> Steps[tuple[str, bytes | None]]:
         state, suffix = self._state, internal.partition(".")[2]
         name = suffix
         scan: RangeScan | None = None
         if system_tables.is_shortened(suffix):
             scan = build_scan_range(catalog, state.ring.partitions)
         while scan is not None:
-            page = yield QueryKeys(
-                QUERY_KEYS, state.shared_ids.next(), 0, 0, *scan.span, PAGE_ITEMS
-            )
+            query = QueryKeys(QUERY_KEYS, state.shared_ids.next(), 0, 0, *scan.span, PAGE_ITEMS)
+            page = yield from self._read(query, QueryResponse)
             scan = scan.behind(page.upto)
             for key, _, _ in page.items:
                 if system_tables.shorten_name(listed := _parse_name(key)) == suffix:
                     name, scan = listed, None
-        key = f"{name}/".encode()
-        entry = yield StrongGet(STRONG_GET, state.shared_ids.next(), 0, 0, catalog, key, b"")
-        return name, entry.payload
+        get = StrongGet(
+            STRONG_GET, state.shared_ids.next(), 0, 0, catalog, f"{name}/".encode(), b""
+        )
+        return name, (yield from self._read(get, StrongResponse)).payload
 
-    def _begin(self, check: _Check, now: Instant) -> Sequence[Decision]:
-        if len(self._checks) >= CHECKS_MAX:
-            return self._defer(check, f"too many requests are waiting for {CATALOG}")
-        return self._continue(check, None, now)
+    def _read(self, request: QueryKeys | StrongGet, kind: type[_Response]) -> Steps[_Response]:
+        yield Pause(0.0)  # Local responses come at once, and a scan would nest them deeply.
+        yield (ask := Ask([Send(self._state.me, request)], READ_MS))
+        if ask.pending or not isinstance(response := ask.replies[0].message, kind):
+            raise Interrupted
+        return response
 
     def _on_response(
-        self, source: Source, response: QueryResponse | StrongResponse, now: Instant
-    ) -> Sequence[Decision]:
-        check = self._checks.pop(response.id, None) if source == self._state.me else None
-        return [] if check is None else self._continue(check, response, now)
+        self, source: NodeId, response: QueryResponse | StrongResponse, now: Instant
+    ) -> list[Decision]:
+        self._now = now
+        return self.on_response(source, response, now)
 
-    def _continue(self, check: _Check, response: object, now: Instant) -> Sequence[Decision]:
-        try:
-            read = check.reads.send(response)
-        except StopIteration as end:
-            if refusal := check.judge(*end.value):
-                return self._refuse(check.source, check.request, refusal)
-            handle = self._propose if isinstance(check.request, AdminRequest) else self._write
-            return handle(check.source, check.request, now)
-        self._checks[read.id] = check._replace(until_ms=now.monotonic_ms + READ_MS)
-        self._unsent.append(Send(self._state.me, read))
-        return []
-
-    def _give_up(self, id: int) -> list[Decision]:
-        return self._defer(self._checks.pop(id), f"cannot read {CATALOG} to see who uses the table")
-
-    def _defer(self, check: _Check, problem: str) -> list[Decision]:
-        failure = Failure(Code.NOT_SERVING, f"{problem}; try again")
-        return self._respond(check.source, check.request, "busy", failure)
+    def _defer(self, to: Source, request: _Request, problem: str) -> list[Decision]:
+        return self._respond(
+            to, request, "busy", Failure(Code.NOT_SERVING, f"{problem}; try again")
+        )
 
     def _refuse(self, to: Source, request: _Request, reason: str) -> list[Decision]:
         return self._respond(to, request, "refused", Failure(Code.INVALID_REQUEST, reason))
@@ -274,6 +257,10 @@ def _parse_name(key: ItemKey) -> str:
     """Return the table that a key of the catalog stands for, or "" if it is malformed."""
     _, _, name, sort_key = parse_item_key(key)
     return name[:-1].decode(errors="replace") if name.endswith(b"/") and not sort_key else ""
+
+
+def _judge_write(internal: str, name: str, entry: bytes | None) -> str:
+    return system_tables.describe_direct_write(internal) if _is_in_use(entry) else ""
 
 
 def _judge_drop(internal: str, name: str, entry: bytes | None) -> str:

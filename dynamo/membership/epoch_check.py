@@ -7,10 +7,12 @@ two majorities overlap. If the epochs differ, the request fails and is repeated 
 With regions, they are the majorities that decide an epoch.
 """
 
+from itertools import count
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Decision, Handler
 from dynamo.errors import Code, Failure
+from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Task
 from dynamo.membership.reconfiguration.manager import ReconfigurationManager
 from dynamo.messages.events import Broadcast, Effect, Send, Source
 from dynamo.messages.kv import failed
@@ -35,49 +37,42 @@ _UNCONFIRMED = Failure(Code.NOT_SERVING, "too few members confirmed this node's 
 _DIFFERENT = Failure(Code.WRONG_RING, "the tables are changing; retry")
 
 
-class _Check:
-    __slots__ = ("agreeing", "epoch", "id", "source", "until_ms")
-
-    def __init__(self, source: Source, id: int, epoch: int, until_ms: float) -> None:
-        self.source, self.id, self.epoch, self.until_ms = source, id, epoch, until_ms
-        self.agreeing: dict[NodeId, bool] = {}
-        """Whether each voter that has answered has the same epoch."""
-
-
-class EpochCheck(Component):
+class EpochCheck(Exchanges):
     def __init__(self, reconfiguration: ReconfigurationManager, first_id: int) -> None:
-        self._reconfiguration, self._last_id = reconfiguration, first_id
-        self._checks: dict[int, _Check] = {}
-        """Oldest first."""
+        super().__init__()
+        self._reconfiguration, self._ids = reconfiguration, count(first_id + 1)
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {ConfirmEpoch: self._begin, EpochQuery: self._answer, EpochAnswer: self._count}
+        return {ConfirmEpoch: self._begin, EpochQuery: self._answer, EpochAnswer: self.on_response}
 
-    def deadline(self) -> float | None:
-        return next((check.until_ms for check in self._checks.values()), None)
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        late = [id for id, check in self._checks.items() if check.until_ms <= now_ms]
-        return [self._fail(id, _UNCONFIRMED) for id in late]
-
-    def fail_in_flight(self, now_ms: float) -> list[Effect]:
-        return [self._fail(id, _DIFFERENT) for id in list(self._checks)]
-
-    def _begin(self, source: Source, request: ConfirmEpoch, now: Instant) -> list[Effect]:
-        topology = self._reconfiguration.topology
+    def _begin(self, source: Source, request: ConfirmEpoch, now: Instant) -> list[Decision]:
         if self._reconfiguration.upgrades.versions.active < V_NODE_TRANSACTIONS:
             if not self._reconfiguration.is_voter:  # a new disk may not have the version yet
                 return [Send(source, failed(request.id, _UNCONFIRMED))]
             problem = "this needs protocol 11; run `dynamo upgrade finalize` first"
             return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
-        effects: list[Effect] = []
-        if len(self._checks) == CHECKS_MAX:
-            effects.append(self._fail(next(iter(self._checks)), _UNCONFIRMED))
-        self._last_id += 1
-        until_ms = now.monotonic_ms + TIMEOUT_MS + self._reconfiguration.longest_round_trip_ms
-        self._checks[self._last_id] = _Check(source, request.id, topology.epoch, until_ms)
+        evicted = self.time_out_oldest(now.monotonic_ms) if len(self.tasks) == CHECKS_MAX else []
+        return evicted + self.start(self._confirm(source, request.id), now.monotonic_ms)
+
+    def _confirm(self, source: Source, id: int) -> Task:
+        topology = self._reconfiguration.topology
+        groups = [[voter.node for voter in group] for group in topology.group_voters()]
+        epochs: dict[NodeId, int] = {}
+
+        def is_decided(reply: Reply) -> bool:
+            if isinstance(reply.message, EpochAnswer):
+                epochs[reply.node] = reply.message.epoch
+            return is_majority(groups, epochs)
+
         voters = tuple(voter.node for voter in topology.deciders)
-        return [*effects, Broadcast(voters, EpochQuery(EPOCH_QUERY, self._last_id))]
+        query = Broadcast(voters, EpochQuery(EPOCH_QUERY, next(self._ids)))
+        try:
+            yield Ask([query], TIMEOUT_MS + self._reconfiguration.longest_round_trip_ms, is_decided)
+            failure = _DIFFERENT if is_majority(groups, epochs) else _UNCONFIRMED
+        except Interrupted:
+            failure = _DIFFERENT
+        agrees = is_majority(groups, [node for node in epochs if epochs[node] == topology.epoch])
+        yield Send(source, EpochConfirmed(EPOCH_CONFIRMED, id) if agrees else failed(id, failure))
 
     def _answer(self, source: NodeId, query: EpochQuery, now: Instant) -> list[Effect]:
         """A node that has lost its disk may have forgotten an epoch, so it does not count."""
@@ -85,18 +80,3 @@ class EpochCheck(Component):
             return []
         epoch = self._reconfiguration.topology.epoch
         return [Send(source, EpochAnswer(EPOCH_ANSWER, query.id, epoch))]
-
-    def _count(self, source: NodeId, answer: EpochAnswer, now: Instant) -> list[Effect]:
-        if (check := self._checks.get(answer.id)) is None:
-            return []
-        check.agreeing[source] = answer.epoch == check.epoch
-        voters = self._reconfiguration.topology.group_voters()
-        groups = [[voter.node for voter in group] for group in voters]
-        if is_majority(groups, [node for node, agrees in check.agreeing.items() if agrees]):
-            del self._checks[answer.id]
-            return [Send(check.source, EpochConfirmed(EPOCH_CONFIRMED, check.id))]
-        return [self._fail(answer.id, _DIFFERENT)] if is_majority(groups, check.agreeing) else []
-
-    def _fail(self, id: int, failure: Failure) -> Effect:
-        check = self._checks.pop(id)
-        return Send(check.source, failed(check.id, failure))

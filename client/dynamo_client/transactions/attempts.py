@@ -6,7 +6,7 @@ for items that this connection writes, because a queue needs write access.
 
 from collections.abc import Iterable
 
-from dynamo.transactions.engine.registers import ContentionBackoff
+from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo.transactions.storage.layout import name_items, shorten_key
 from dynamo.transactions.storage.port import Store
 from dynamo_client._requests.contention.contender import Contender, ContentionHistory, ItemName
@@ -17,7 +17,7 @@ class Attempts:
 
     def __init__(self, store: Store, history: ContentionHistory | None, deadline_ms: float) -> None:
         self._history, self._began_ms, self._deadline_ms = history, store.now_ms(), deadline_ms
-        self._backoff = ContentionBackoff(store, deadline_ms)
+        self._backoff = ItemBackoff(store, deadline_ms)
         self._contender: Contender | None = None
 
     @property

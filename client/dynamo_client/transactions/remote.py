@@ -19,7 +19,7 @@ from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
 from dynamo.transactions.engine.ranges import RecordPage
-from dynamo.transactions.engine.registers import ContentionBackoff
+from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo.transactions.engine.selection import Query, Scan
 from dynamo.transactions.errors import (
     ConditionFailed,
@@ -235,7 +235,7 @@ class RemoteTables:
         return commit.find_replayed()[0] if outcome.is_replay else Written(outcome.values[0], new)
 
     async def _commit(self, request: CommitRequest, deadline_ms: float) -> list[Written] | None:
-        targets, backoff = request.targets, ContentionBackoff(self._clock, deadline_ms)
+        targets, backoff = request.targets, ItemBackoff(self._clock, deadline_ms)
         commit = self._begin_commit(deadline_ms, request.token, request.fingerprint)
         with commit.keeping_outcome_open():
             while True:
@@ -277,7 +277,7 @@ class RemoteTables:
     async def _change_current(
         self, name: str, build: Callable[[TableInfo, bytes], requests.TableChange]
     ) -> TableInfo:
-        backoff = ContentionBackoff(self._clock, self._start())
+        backoff = ItemBackoff(self._clock, self._start())
         while True:
             info = await self._describe(name, False, self._start())
             etag = requests.compute_spec_etag(info.spec, info.id)

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, Unavailable
 from dynamo.operations.overload import is_disk_full
-from dynamo.transactions.engine.registers import ContentionBackoff
+from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo.transactions.service.requests import Change, Outcome, Write, is_only_checks
 from dynamo.transactions.storage.port import Store
 from dynamo.transactions.values import Written
@@ -33,11 +33,7 @@ class RemoteCommit:
         fingerprint: bytes,
     ) -> None:
         """`token` is the caller's, or empty."""
-        self._write, self._store, self._backoff = (
-            write,
-            store,
-            ContentionBackoff(store, deadline_ms),
-        )
+        self._write, self._store, self._backoff = (write, store, ItemBackoff(store, deadline_ms))
         self._token, self._fingerprint, self._is_callers = token, fingerprint, bool(token)
         self._unanswered: dict[tuple[Change, ...], list[Written]] = {}
         """The changes that may have been committed, with their results."""

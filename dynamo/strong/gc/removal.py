@@ -10,7 +10,8 @@ keeps its register. Any of these messages may therefore be lost, late or repeate
 from collections.abc import Callable
 from typing import Any
 
-from dynamo.component import Component, Handler
+from dynamo.component import Handler
+from dynamo.exchanges import Ask, Exchanges, Task
 from dynamo.messages.events import Broadcast, Effect, Send
 from dynamo.messages.strong import (
     REMOVE_TOMBSTONES,
@@ -28,18 +29,10 @@ from dynamo.strong.acceptor_store import AcceptorStore
 
 CHECKS_MAX = 1024
 """Checks that wait for responses. The oldest is abandoned, and its items are retried later."""
+TIMEOUT_MS = 60_000.0
 
 
-class _Check:
-    __slots__ = ("held", "owners", "tombstones", "waiting")
-
-    def __init__(self, owners: tuple[NodeId, ...], tombstones: tuple[Tombstone, ...]) -> None:
-        self.owners, self.tombstones, self.waiting = owners, tombstones, set(owners)
-        self.held = {key for key, _ in tombstones}
-        """The items that all responses so far have confirmed."""
-
-
-class TombstoneRemoval(Component):
+class TombstoneRemoval(Exchanges):
     """Both sides of the removal: the sweeping node's and each owner's."""
 
     def __init__(
@@ -55,44 +48,38 @@ class TombstoneRemoval(Component):
         It must do nothing once the local ballot has changed. Owners that sweep at the same time
         would otherwise fail each other's checks for ever, and recreate a removed tombstone.
         """
+        super().__init__()
         self._epoch, self._acceptors, self._next_id = epoch, acceptors, next_id
         self._rewrite, self._metrics = rewrite, metrics
-        self._checks: dict[int, _Check] = {}
 
     def handlers(self) -> dict[type[Any], Handler]:
         return {
             TombstoneCheck: self._on_check,
-            TombstonesHeld: self._on_held,
+            TombstonesHeld: self.on_response,
             RemoveTombstones: self._on_remove,
         }
 
-    def begin(self, owners: tuple[NodeId, ...], tombstones: tuple[Tombstone, ...]) -> Effect:
-        """Start removing tombstones that have the same owners."""
-        if len(self._checks) == CHECKS_MAX:
-            del self._checks[next(iter(self._checks))]
-        id = self._next_id()
-        self._checks[id] = _Check(owners, tombstones)
-        return Broadcast(owners, TombstoneCheck(TOMBSTONE_CHECK, id, self._epoch, tombstones))
+    def remove(self, owners: tuple[NodeId, ...], tombstones: tuple[Tombstone, ...]) -> Task:
+        """Remove tombstones that have the same owners."""
+        if len(self.tasks) == CHECKS_MAX:
+            self.time_out_oldest(self.now_ms)
+        check = TombstoneCheck(TOMBSTONE_CHECK, self._next_id(), self._epoch, tombstones)
+        yield (ask := Ask([Broadcast(owners, check)], TIMEOUT_MS))
+        held = [
+            {*each.message.keys} for each in ask.replies if type(each.message) is TombstonesHeld
+        ]
+        if len(held) < len(owners):
+            return
+        everywhere = set.intersection(*held)
+        for key, ballot in tombstones:
+            if key not in everywhere:
+                self._rewrite(key, self.now_ms, ballot)
+        if agreed := tuple(each for each in tombstones if each[0] in everywhere):
+            yield Broadcast(owners, RemoveTombstones(REMOVE_TOMBSTONES, self._epoch, agreed))
 
     def _on_check(self, source: NodeId, message: TombstoneCheck, now: Instant) -> list[Effect]:
         held = self._acceptors.find_tombstones(message.epoch, message.tombstones)
         return [Send(source, TombstonesHeld(TOMBSTONES_HELD, message.id, tuple(held)))]
-
-    def _on_held(self, source: NodeId, message: TombstonesHeld, now: Instant) -> list[Effect]:
-        check = self._checks.get(message.id)
-        if check is None or source not in check.waiting:
-            return []
-        check.waiting.remove(source)
-        check.held.intersection_update(message.keys)
-        if check.waiting:
-            return []
-        del self._checks[message.id]
-        for key, ballot in check.tombstones:
-            if key not in check.held:
-                self._rewrite(key, now.monotonic_ms, ballot)
-        agreed = tuple(each for each in check.tombstones if each[0] in check.held)
-        removal = RemoveTombstones(REMOVE_TOMBSTONES, self._epoch, agreed)
-        return [Broadcast(check.owners, removal)] if agreed else []
 
     def _on_remove(self, source: NodeId, message: RemoveTombstones, now: Instant) -> list[Effect]:
         held = self._acceptors.find_tombstones(message.epoch, message.tombstones)

@@ -11,6 +11,7 @@ See design/strong-tables.md#expiry-and-locks and design/strong-tables.md#collect
 
 from collections.abc import Callable
 
+from dynamo.component import Decision
 from dynamo.due.index import DELETED_REGISTER, EXPIRING_REGISTER, MARKED_REGISTER
 from dynamo.due_job import DueJob, Place, Progress, Rows, choose_interval_ms
 from dynamo.messages.events import Effect
@@ -83,7 +84,7 @@ class RegisterSweep(DueJob):
     def process(self, place: Place, rows: Rows, up: set[NodeId], now_ms: float) -> Progress:
         owners, reachable = self._list_owners(place, up)
         mark_ms = self._clock_ms() if reachable == owners and self._may_collect() else 0
-        effects: list[Effect] = []
+        effects: list[Decision] = []
         tombstones: list[Tombstone] = []
         for key, data in rows:
             if self._stage == MARKED_REGISTER and _is_removable(held := Acceptor.decoded(data)):
@@ -93,7 +94,7 @@ class RegisterSweep(DueJob):
                 self._rounds.append(request)
                 effects += started
         if tombstones:
-            effects.append(self._removal.begin(owners, tuple(tombstones)))
+            effects += self._removal.start(self._removal.remove(owners, tuple(tombstones)), now_ms)
         return Progress(effects, started=[key for key, _ in rows])
 
     def _is_quorum(self, place: Place, nodes: tuple[NodeId, ...]) -> bool:

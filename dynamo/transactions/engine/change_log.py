@@ -28,7 +28,7 @@ from dynamo.operations.overload import is_disk_full
 from dynamo.toolkit.process import offload
 from dynamo.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
 from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable
-from dynamo.transactions.engine.registers import ContentionBackoff, Registers
+from dynamo.transactions.engine.registers import ItemBackoff, Registers
 from dynamo.transactions.schema import LogInfo
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import RETENTION_MS
@@ -145,7 +145,7 @@ class ChangePublisher:
             await self._registers.clean(item, partial(_remove_entries, expired), deadline_ms)
         awaited, backoff = (
             {entry.id for entry in envelope.outbox},
-            ContentionBackoff(self._store, deadline_ms),
+            ItemBackoff(self._store, deadline_ms),
         )
         current: Envelope | None = envelope
         while current is not None and any(entry.id in awaited for entry in current.outbox):
@@ -168,9 +168,7 @@ class ChangePublisher:
                     if is_disk_full(error):
                         self._no_room = self._store.now_ms(), error.failure
                         raise
-                    backoff = backoff or ContentionBackoff(
-                        self._store, self._store.now_ms() + TIMEOUT_MS
-                    )
+                    backoff = backoff or ItemBackoff(self._store, self._store.now_ms() + TIMEOUT_MS)
                     if not await backoff.wait():
                         raise
         finally:

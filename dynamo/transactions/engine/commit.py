@@ -28,7 +28,7 @@ from dynamo.transactions.engine.edits import BlockedByIntent, UpdateRejected
 from dynamo.transactions.engine.items import as_not_applied
 from dynamo.transactions.engine.receipts import Receipt
 from dynamo.transactions.engine.recovery import CommitStatus, conceal, is_concealed
-from dynamo.transactions.engine.registers import ContentionBackoff, EnvelopeFull
+from dynamo.transactions.engine.registers import EnvelopeFull, ItemBackoff
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import (
     TokenMismatch,
@@ -125,7 +125,7 @@ def _find_newest_creation_ms(items: Sequence[ItemLocation]) -> int:
 async def _retry(
     engine: Engine, request: CommitRequest, items: list[ItemLocation], deadline_ms: float
 ) -> list[Written]:
-    backoff, may_reopen = ContentionBackoff(engine.store, deadline_ms), True
+    backoff, may_reopen = ItemBackoff(engine.store, deadline_ms), True
     while True:
         attempt = _Attempt(engine, request, items, deadline_ms)
         try:

@@ -20,13 +20,7 @@ from dynamo.transactions.engine.catalog import Catalog, ItemLocation, OpenTable,
 from dynamo.transactions.engine.change_log import ChangePublisher
 from dynamo.transactions.engine.edits import BlockedByIntent
 from dynamo.transactions.engine.recovery import CommitStatus, IntentRecovery
-from dynamo.transactions.engine.registers import (
-    ContentionBackoff,
-    EnvelopeFull,
-    Registers,
-    Resume,
-    Step,
-)
+from dynamo.transactions.engine.registers import EnvelopeFull, ItemBackoff, Registers, Resume, Step
 from dynamo.transactions.errors import TransactionConflict
 from dynamo.transactions.expiry import has_expired
 from dynamo.transactions.storage.envelope import Envelope
@@ -178,7 +172,7 @@ class Items:
                         continue
                 except OutcomeUnknown as error:
                     raise as_not_applied(error) from None
-            backoff = backoff or ContentionBackoff(self._store, deadline_ms)
+            backoff = backoff or ItemBackoff(self._store, deadline_ms)
             if not await backoff.wait():
                 raise TransactionConflict()
 

@@ -66,7 +66,7 @@ class EnvelopeFull(Exception):
         self.envelope = envelope
 
 
-class ContentionBackoff(Backoff):
+class ItemBackoff(Backoff):
     """Pauses between the attempts of one operation on a contended item, until its deadline."""
 
     def __init__(self, store: Store, deadline_ms: float) -> None:
@@ -326,7 +326,7 @@ class Registers:
                 return outcomes
             is_fresh = True
             if backoff is None:
-                backoff = ContentionBackoff(store, deadline_ms)
+                backoff = ItemBackoff(store, deadline_ms)
             elif await (turns.wait_after_conflict(deadline_ms) if turns else backoff.wait()):
                 stored = None
             else:

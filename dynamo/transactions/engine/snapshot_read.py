@@ -18,7 +18,7 @@ from dynamo.transactions.engine.commit import (
     run_transaction,
 )
 from dynamo.transactions.engine.items import as_not_applied, is_hidden
-from dynamo.transactions.engine.registers import ContentionBackoff
+from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
 from dynamo.transactions.storage.envelope import decode_envelope, decode_image
@@ -44,7 +44,7 @@ async def _read_until_stable(
     engine: Engine, targets: Sequence[Target], deadline_ms: float
 ) -> list[object]:
     items, store = await locate_all(engine, targets, deadline_ms), engine.store
-    backoff, passes = ContentionBackoff(store, deadline_ms), 1
+    backoff, passes = ItemBackoff(store, deadline_ms), 1
 
     async def observe(item: ItemLocation) -> tuple[object, bytes | None]:
         payload, version = await store.read(item.slot, deadline_ms, count_deletes=True)

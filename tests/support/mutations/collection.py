@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
+from dynamo.messages.events import Broadcast
 from dynamo.messages.strong import Tombstone
 from dynamo.model.types import NodeId
 from dynamo.strong.acceptor import NO_BALLOT
@@ -22,15 +23,14 @@ def _forget(**fields: Any) -> Patch:
     return Floor, "merged", lambda self, other: _merged(self, other)._replace(**fields)
 
 
-_begin = TombstoneRemoval.begin
+_begin = TombstoneRemoval.remove
 
 
 def _ask_majority(
     self: TombstoneRemoval, owners: tuple[NodeId, ...], tombstones: tuple[Tombstone, ...]
 ) -> Any:
-    request = _begin(self, owners, tombstones)
-    next(reversed(self._checks.values())).waiting.discard(owners[-1])
-    return request
+    for step in _begin(self, owners[:-1], tombstones):
+        yield step._replace(to=owners) if isinstance(step, Broadcast) else step
 
 
 _merge_page = RegisterCopies.merge_page
@@ -90,7 +90,7 @@ RARE = {
     ),
     "removal asks only a majority": Mutation(
         "The owner that missed the delete votes with the old value.",
-        ((TombstoneRemoval, "begin", _ask_majority),),
+        ((TombstoneRemoval, "remove", _ask_majority),),
     ),
 }
 """Anti-entropy hides these in nearly all random runs; directed tests apply them."""

@@ -5,7 +5,7 @@ from dynamo.membership.join_pause import JoinPause
 from dynamo.membership.reconfiguration.newcomers import Newcomers
 from dynamo.ring.joint import Rings
 from dynamo.strong.ballot_round import VoterSet
-from dynamo.transactions.engine.registers import ContentionBackoff
+from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo_client._requests.unrepeatable import UnrepeatableCall
 from dynamo_client.transactions import remote_commit
 from mutations.mutation import Mutation
@@ -45,6 +45,6 @@ MUTATIONS = {
     ),
     ("freeze", "", 0, "writes through the service are not repeated"): Mutation(
         "One that is inside the node when it freezes ends unknown.",
-        ((remote_commit, "ContentionBackoff", lambda store, _: ContentionBackoff(store, 0.0)),),
+        ((remote_commit, "ItemBackoff", lambda store, _: ItemBackoff(store, 0.0)),),
     ),
 }
