@@ -28,7 +28,7 @@ from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileW
 from dynamo_node.runtime.directory import HasLeft
 from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.node import Node
-from dynamo_node.runtime.tuning import tune_process
+from dynamo_node.runtime.tuning import collect_garbage, tune_process
 from dynamo_node.workers.parent import Parent
 from dynamo_node.workers.supervision import NodeWorkers
 
@@ -84,6 +84,7 @@ async def serve(
             )
         except StoppedWhileWaiting:
             return
+        _run_beside(stack, node, collect_garbage())
         node.serves_only_as_member = starter is not None
         if file_config is not None:
             node.start_settings = digest_settings(file_config, name)

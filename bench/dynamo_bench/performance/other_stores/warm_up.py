@@ -6,7 +6,7 @@ batches.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from statistics import fmean, geometric_mean
+from statistics import geometric_mean, median
 from typing import NamedTuple
 
 from dynamo_bench.harness.measure import LatencyStats
@@ -16,7 +16,8 @@ LOAD_S = 2.0
 PASSES_COMPARED = 3
 """A JVM's rate can stall for several passes while its compiler is still busy."""
 TOLERANCE = 0.05
-"""The rate is steady if the last passes differ this little from as many passes before them."""
+"""The rate is steady if the median of the last passes is this close to that of the ones before.
+With means, one slow pass could hide a rise."""
 
 TimedLoad = Callable[[float], Awaitable[LatencyStats]]
 """Runs for the given seconds."""
@@ -32,7 +33,7 @@ class WarmUp(NamedTuple):
         compared = self.rates[-2 * PASSES_COMPARED :]
         if len(compared) < 2 * PASSES_COMPARED or not all(compared):
             return False
-        earlier, later = fmean(compared[:PASSES_COMPARED]), fmean(compared[PASSES_COMPARED:])
+        earlier, later = median(compared[:PASSES_COMPARED]), median(compared[PASSES_COMPARED:])
         return abs(later - earlier) <= TOLERANCE * earlier
 
     def describe(self, store: str) -> str:

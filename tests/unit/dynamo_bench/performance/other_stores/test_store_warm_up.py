@@ -7,7 +7,7 @@ import pytest
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.performance.other_stores.adapter import Batching, StoreAdapter
 from dynamo_bench.performance.other_stores.comparison import StoreComparisonPlan, warm_up_all
-from dynamo_bench.performance.other_stores.warm_up import warm_up
+from dynamo_bench.performance.other_stores.warm_up import WarmUp, warm_up
 
 
 def make_load(rates):
@@ -20,10 +20,10 @@ def make_load(rates):
 
 
 async def test_the_warm_up_ends_once_the_rate_stops_rising():
-    rates = [100, 400, 410, 400, 410, 800, 1000, 1020, 990, 1010, 1000, 1010]
+    rates = [100, 400, 410, 400, 410, 800, 1000, 1020, 990, 1010, 1000]
     done = await warm_up([make_load([*rates, 5])], 600, print)
     assert done.is_steady
-    assert done.as_json() == {"steady": True, "seconds": 24, "ops_per_s": rates}
+    assert done.as_json() == {"steady": True, "seconds": 22, "ops_per_s": rates}
     assert "was steady" in done.describe("Cassandra")
 
 
@@ -35,6 +35,10 @@ async def test_a_rate_that_is_not_steady_is_reported_at_the_time_limit(rates):
     done = await warm_up([make_load(rates), make_load(repeat(100_000))], 26, print)
     assert (done.is_steady, done.seconds) == (False, 24)
     assert "not steady" in done.describe("Cassandra")
+
+
+def test_one_slow_pass_does_not_hide_a_rise():
+    assert not WarmUp(72, [2464, 2671, 3026, 2228, 3044, 3252]).is_steady
 
 
 async def test_a_short_limit_shortens_the_only_pass():
