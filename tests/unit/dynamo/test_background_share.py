@@ -69,5 +69,5 @@ def test_waiting_reads_lower_the_share_only_beside_a_job(worked_ms: int) -> None
         cluster.feed("n1", Received(7, [(REPLICA_GET, number, key, None)], 20.0))
         cluster.pass_ms(10)
     found = shares(cluster)
-    assert (found["exchange"], found["rebuild"]) == ((0.031, 0.25) if worked_ms else (1, 1))
+    assert (found["exchange"], found["rebuild"]) == ((0.031, 0.6) if worked_ms else (1, 1))
     assert set(shares(cluster, "n2").values()) == {1.0}

@@ -160,7 +160,7 @@ def test_pages_are_throttled(world: SingleNode) -> None:
     world.feed_message(7, BEGIN)
     job = snapshot_service(world).job
     job.governor = FixedGovernor(0.25)
-    job.governor.read_clock_ms = count(0.0, 1.5).__next__  # a page takes 3 ms
+    job.governor.read_clock_ms = count(0.0, 0.75).__next__  # a page takes 1.5 ms
     assert len(sent(world.feed_message(7, READ), SnapshotPage)) == 1
     refused = [effect for _ in range(READS_MAX + 1) for effect in world.feed_message(7, READ)]
     assert refusal(refused) == Code.NOT_SERVING

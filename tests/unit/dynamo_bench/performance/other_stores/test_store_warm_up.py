@@ -20,7 +20,7 @@ def make_load(rates):
 
 
 async def test_the_warm_up_ends_once_the_rate_stops_rising():
-    rates = [100, 400, 410, 400, 410, 800, 1000, 1020, 990, 1010, 1000]
+    rates = [100, 200, 400, 410, 400, 800, 1000, 1020, 990, 1010, 1000]
     done = await warm_up([make_load([*rates, 5])], 600, print)
     assert done.is_steady
     assert done.as_json() == {"steady": True, "seconds": 22, "ops_per_s": rates}
