@@ -13,9 +13,9 @@ those requests would only add work, or start a second Paxos proposer.
 Invariants:
 
 - A request does not leave a responding node for one that has meanwhile been about as slow.
-- A failover spends `Calls.failovers`. It may overdraw it to leave a node that is ejected or has
-  long been silent, so an empty budget fails no request. It is never free, since overloaded nodes
-  look like that.
+- A failover spends `Calls.failovers`. It may overdraw it to leave a node that is ejected, has
+  long been silent, or still stalls after half of the request's time. An empty budget therefore
+  fails no request. It is never free, since overloaded nodes look like that.
 
 See design/retries.md#failover.
 """
@@ -94,7 +94,7 @@ class FailoverTimer:
             is_due = is_stalled or now_ms >= timeout_at_ms
             if is_due and not self._is_as_slow(alternative, now_ms):
                 self._router.slow_nodes.watch(self.peer)
-                if self._charge(alternative, now_ms):
+                if self._charge(alternative, is_stalled, now_ms):
                     if is_stalled:
                         self.peer.record_stall(now_ms)
                     return True
@@ -129,10 +129,11 @@ class FailoverTimer:
         if alternative.progress_ms < self._probed_ms:  # it may differ from the last call's
             self._router.slow_nodes.check(alternative)
 
-    def _charge(self, alternative: Peer, now_ms: float) -> bool:
+    def _charge(self, alternative: Peer, is_stalled: bool, now_ms: float) -> bool:
         peer, calls = self.peer, self._router.calls
         is_down = peer.is_ejected or 0 < peer.waiting_since_ms < now_ms - self._silence_ms
-        if self._is_frozen(now_ms) or (is_down and not alternative.is_suspect(now_ms)):
+        is_late = is_stalled and now_ms >= self.sent_ms + self._half_time_ms
+        if self._is_frozen(now_ms) or ((is_down or is_late) and not alternative.is_suspect(now_ms)):
             calls.failovers.borrow(self._requests)
         elif not calls.failovers.spend(self._requests):
             return False

@@ -55,6 +55,12 @@ REFUSED = {
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", [784, 904], ids=["a starting node", "uneven links, no budget"])
+def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
+    AvailabilityScenario(seed).run()
+
+
+@pytest.mark.slow
 @pytest.mark.rotating(3)
 @pytest.mark.parametrize("seed", [0, 3, 7, 10, 11, 13])
 def test_faults_in_a_row_fail_no_call(seed):
