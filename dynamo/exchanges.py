@@ -30,7 +30,6 @@ class Reply(NamedTuple):
     record: bytes | None = None
     cause: str = ""
     """Why the request was refused; empty if it was not."""
-    is_whole: bool = True
     is_same: bool = False
     message: Message | None = None
     """A response of any other kind."""
@@ -157,7 +156,7 @@ class Exchanges(Component):
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
     ) -> list[Decision]:
-        return self._take(Reply(node, id, record, "", whole), now_ms)
+        return self._take(Reply(node, id, record), now_ms)
 
     def same(self, node: NodeId, id: int, now_ms: float) -> list[Decision]:
         return self._take(Reply(node, id, is_same=True), now_ms)
