@@ -11,11 +11,12 @@ declines theirs, which would all find the same differences.
 See design/repair.md#anti-entropy.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from typing import Any
 
 from dynamo.component import Handler
+from dynamo.exchanges import Reply
 from dynamo.messages.anti_entropy import ListItemsResponse, NodesDiffer, ReadSketch, TreeSketch
 from dynamo.messages.events import Broadcast, Effect, Send
 from dynamo.messages.passes import PASS_DECLINED, PassDeclined
@@ -139,17 +140,15 @@ class RecordPasses(Passes):
         else:
             super()._match_when_durable(puller, names)
 
-    def _run(
-        self, running: RunningPass, step: Callable[[float], list[Send] | None] | None, now_ms: float
-    ) -> list[Effect]:
+    def _run(self, running: RunningPass, reply: Reply | None, now_ms: float) -> list[Effect]:
         """A full memtable ends a local pass, so that a stalled node does not decline its peers."""
         puller, is_full = running.puller, self.state.trees.refusal() == MEMORY_FULL
         self.job.pace = LOCAL_PACE if puller.is_local else self.pace
         if puller.is_local and (is_full or self._backlog not in (None, puller)):
-            step = None
+            running.has_failed = True
         elif puller.is_local and puller.fetched >= BACKLOG_MIN:
             self._backlog = puller
-        effects = super()._run(running, step, now_ms)
+        effects = super()._run(running, reply, now_ms)
         if isinstance(puller, SessionPuller) and puller.peer not in self._running:
             effects.insert(0, Send(puller.peer, END_SESSION))
         return effects

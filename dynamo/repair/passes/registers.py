@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from dynamo.component import Handler
 from dynamo.errors import CorruptData, ProtocolViolation
-from dynamo.exchanges import Pause, Steps
+from dynamo.exchanges import Pause, Reply, Steps
 from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Effect, Send
@@ -179,10 +179,8 @@ class RegisterPasses(Passes):
     def _build_puller(self, peer: NodeId, now_ms: float, in_flight_ms: float) -> Puller:
         return _RegisterPuller(self, peer, now_ms, in_flight_ms)
 
-    def _run(
-        self, running: RunningPass, step: Callable[[float], list[Send] | None] | None, now_ms: float
-    ) -> list[Effect]:
-        return _wrap(super()._run(running, step, now_ms))
+    def _run(self, running: RunningPass, reply: Reply | None, now_ms: float) -> list[Effect]:
+        return _wrap(super()._run(running, reply, now_ms))
 
     def _on_message(self, source: NodeId, wrapper: RegisterPass, now: Instant) -> list[Effect]:
         message = parse(wrapper.message)

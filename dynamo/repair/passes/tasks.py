@@ -4,7 +4,7 @@ from collections import deque
 
 from dynamo.exchanges import Exchanges, Reply
 from dynamo.messages.events import Send
-from dynamo.repair.passes.puller import PassFailed, Puller
+from dynamo.repair.passes.puller import Puller
 
 TASKS_MAX = 16
 """Concurrent tasks of a pass. Raising it speeds up a catch-up, with more bytes in flight."""
@@ -15,25 +15,21 @@ class RunningPass(Exchanges):
 
     def __init__(self, puller: Puller) -> None:
         super().__init__()
-        self.puller, self._has_failed = puller, False
+        self.puller, self.has_failed = puller, False
         self._unsent: deque[Send] = deque()
         """The requests that wait for an earlier one's response."""
 
     def is_over(self) -> bool:
         """Return whether every task has run to its end."""
-        return not (self._has_failed or self.tasks or self.puller.tasks)
+        return not (self.has_failed or self.tasks or self.puller.tasks)
 
-    def step(self, now_ms: float, reply: Reply | None = None) -> list[Send] | None:
-        """Resume tasks and start new ones; None if the pass has failed. Raises CorruptData."""
+    def step(self, reply: Reply | None, now_ms: float) -> list[Send]:
+        """Resume tasks and start new ones. Raises PassFailed, CorruptData."""
         puller, unsent = self.puller, self._unsent
-        try:
-            decisions = [] if reply is None else self._take(reply, now_ms)
-            decisions += self.advance(set(), now_ms)
-            while puller.tasks and len(self.tasks) < (1 if puller.is_local else TASKS_MAX):
-                decisions += self.start(puller.tasks.pop(), now_ms)
-        except PassFailed:
-            self._has_failed = True
-            return None
+        decisions = [] if reply is None else self._take(reply, now_ms)
+        decisions += self.advance(set(), now_ms)
+        while puller.tasks and len(self.tasks) < (1 if puller.is_local else TASKS_MAX):
+            decisions += self.start(puller.tasks.pop(), now_ms)
         unsent += [each for each in decisions if isinstance(each, Send)]
         sends: list[Send] = []
         while unsent and len(self.requests) - len(unsent) < puller.requests_max:
