@@ -67,7 +67,10 @@ def test_the_nightly_run_goes_on_after_a_failed_stage(tmp_path: Path, failing: s
 @pytest.mark.parametrize("is_interrupted", [True, False])
 def test_make_run_reports_no_error_after_the_tours_ctrl_c(tmp_path: Path, is_interrupted: bool):
     node = tmp_path / "dynamo-node"  # exits as `up --no-restart` does after a node was killed
-    node.write_text(f"#!/bin/sh\ntrap : INT\n{'kill -INT 0' * is_interrupted}\nexit 1\n")
+    # A real node stops long after make has taken the signal. If both coincide, make 4.3 fails.
+    status = "/proc/$(cut -d ' ' -f 5 /proc/$$/stat)/status"
+    interrupt = f"kill -INT 0; while grep -q '^ShdPnd:.*[2367abef]$' {status}; do :; done"
+    node.write_text(f"#!/bin/sh\ntrap : INT\n{interrupt * is_interrupted}\nexit 1\n")
     node.chmod(0o755)
     make = ["make", "run", "ARGS=--no-restart", f"BIN={tmp_path}", "RUNNABLE="]
     done = run("setsid", "--wait", "env", "--default-signal=INT", *make, cwd=ROOT)
