@@ -50,6 +50,8 @@ def join_put_group(
 class _PutGroup(Group):
     """Has the earliest deadline of its puts."""
 
+    __deletable__ = ("batch",)  # for mypyc
+
     def __init__(self, router: Router, peer: Peer, place: ItemLocation, deadline_ms: float) -> None:
         super().__init__(router.calls, deadline_ms, GROUP_ITEMS_MAX)
         stand_in: Any = self
