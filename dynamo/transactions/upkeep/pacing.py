@@ -20,8 +20,6 @@ from dynamo.pacing import Governor, Pace
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.storage.port import Store
 
-WORK_SHARE = 0.25
-"""The part of a batch's time that it spends on this node's event loop, rather than waiting."""
 STEPS_MAX = 64
 """Steps in flight among all the runs that share a pacer. Further ones wait."""
 TURN_ITEMS = 16
@@ -41,6 +39,8 @@ class Batches(NamedTuple):
     pace: Pace
     width: int
     width_min: int = 1
+    work_share: float = 0.25
+    """The part of a batch's time that it spends on this node's event loop, rather than waiting."""
 
 
 FULL_SPEED = Batches(Pace(share_min=1.0), 64, 64)
@@ -48,7 +48,7 @@ DUE_ITEMS = Batches(Pace(share_min=0.5), 32, 32)
 """Expiry and publishing must keep up with the clients' writes, so they slow down least."""
 BACKFILL = Batches(Pace(duty=16.0), 32)
 """Queries wait for a backfill, so it pauses only if smaller batches have not helped."""
-DISTANT_BACKFILL = Batches(Pace(), 32)
+DISTANT_BACKFILL = Batches(Pace(), 32, work_share=0.01)
 """A backfill across regions runs many batches at once, so it needs the pauses sooner."""
 LOCAL_SCAN = Batches(Pace(share_min=0.1, duty=0.5, idle_duty=0.5), 64, 16)
 GARBAGE = Batches(Pace(duty=0.05, idle_duty=0.05), 16)
@@ -90,7 +90,7 @@ class Pacer:
     @property
     def width(self) -> int:
         """How many items to handle at once."""
-        _, width, width_min = self._batches
+        _, width, width_min, _ = self._batches
         if not self._governor.has_clients:
             return width
         return max(min(int(self._size.items), ceil(width * self._governor.share)), width_min)
@@ -122,7 +122,7 @@ class Pacer:
     async def rest(self, started_ms: float) -> None:
         """Pause in proportion to the work that began at `started_ms`."""
         took_ms = self._store.now_ms() - started_ms
-        self._governor.record_work(WORK_SHARE * took_ms)
+        self._governor.record_work(self._batches.work_share * took_ms)
         if pause_ms := self._governor.find_pause_ms(self._batches.pace, took_ms):
             await asyncio.sleep(pause_ms / 1000)
 
