@@ -154,17 +154,17 @@ def test_an_export_lasts_for_hours_and_outlives_its_ring(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
-        take_rows, leavers = exporter._TableReader.take_rows, ["n4", "n5"]
+        build_rows, leavers = exporter._TableReader.build_rows, ["n4", "n5"]
 
         async def take_slowly(*arguments: Any) -> Any:
             if leavers:
                 assert (await db.change_members("leave", leavers.pop())).verdict == "won"
                 await wait_an_hour(simulation)
-            return await take_rows(*arguments)
+            return await build_rows(*arguments)
 
         for key in range(300):
             await db.table("cart").put(f"k{key}", 1)
-        monkeypatch.setattr(exporter._TableReader, "take_rows", take_slowly)
+        monkeypatch.setattr(exporter._TableReader, "build_rows", take_slowly)
         file = tmp_path / "cart.jsonl"
         await exporter.export_file(db, "cart", str(file), False, Progress(lambda _: None, "items"))
         lines = file.read_text().splitlines()

@@ -73,4 +73,4 @@ def test_the_checks_find_a_mutation(
 ) -> None:
     monkeypatch.setattr(target, name, mutant)
     with pytest.raises(Violation):
-        count_revocations(range(60), DISKS_KEPT)
+        count_revocations(range(120), DISKS_KEPT)

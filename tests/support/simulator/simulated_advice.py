@@ -52,7 +52,7 @@ class Topology(NamedTuple):
         ring = 2 * list(domains.values())
         return [[n for each in ring[at : at + count] for n in each] for at in range(len(domains))]
 
-    def build(self, table: TableConfig) -> Simulation:
+    def build(self, table: TableConfig, seed: int = 1) -> Simulation:
         def build_config(*arguments: Any) -> ClusterConfig:
             config = build_cluster_config(*arguments)
             nodes = [replace(at, zone=self.get_zone(at.name), host=at.name) for at in config.nodes]
@@ -60,7 +60,7 @@ class Topology(NamedTuple):
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(simulated_loop, "build_cluster_config", build_config)
-            simulation = build_simulation(table, nodes=len(self.zones))
+            simulation = build_simulation(table, nodes=len(self.zones), seed=seed)
         for pair in permutations([CLIENT, *simulation.cluster.machines], 2):
             if len(zones := set(map(self.get_zone, pair))) > 1:
                 delay_ms = sum(self.distances_ms.get(zone, 0.0) for zone in zones)
@@ -138,7 +138,9 @@ class Measurement:
         reads, writes = (sorted(each)[len(each) * 95 // 100] for each in self.taken_ms.values())
         return read_share * reads + (1 - read_share) * writes
 
-    def run(self, table: TableConfig, settings: TableConfig | None = None) -> "Measurement":
+    def run(
+        self, table: TableConfig, settings: TableConfig | None = None, seed: int = 1
+    ) -> "Measurement":
         """Measure `table`, after altering it to `settings`."""
 
         async def scenario(simulation: Simulation, _: Database) -> None:
@@ -160,7 +162,7 @@ class Measurement:
                     await self._isolate(losses[0][0])
                 await self._destroy(losses[0], table)
 
-        self._topology.build(table).run(scenario)
+        self._topology.build(table, seed).run(scenario)
         return self
 
     async def _restart(self, nodes: list[str], probes: int) -> None:
