@@ -13,7 +13,7 @@ Token = TypeVar("Token", bound=Hashable)
 
 
 class Alarm:
-    """The earliest deadline of several timers, as it was last reported to whoever sleeps for them.
+    """The earliest deadline of several timers, as it was last reported to the event loop.
 
     Invariant: unless `is_outdated`, none of those timers is due before `due_ms`.
     """

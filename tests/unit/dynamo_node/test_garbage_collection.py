@@ -16,7 +16,6 @@ class Cycle:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="its young collections may free old cycles")
 async def test_an_old_cycle_is_freed_when_the_heap_has_grown(monkeypatch):
     monkeypatch.setattr(tuning, "GC_INTERVAL_S", 0)
     thresholds, cycle = gc.get_threshold(), Cycle()
@@ -30,7 +29,8 @@ async def test_an_old_cycle_is_freed_when_the_heap_has_grown(monkeypatch):
         await let_it_run()
         del cycle
         await let_it_run()
-        assert reference() is not None
+        if sys.version_info < (3, 14):  # whose young collections may free old cycles
+            assert reference() is not None
         ballast = [object() for _ in range(sys.getallocatedblocks() // 2)]
         await let_it_run()
         assert (reference(), bool(ballast)) == (None, True)
