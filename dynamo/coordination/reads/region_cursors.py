@@ -20,6 +20,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from math import inf
 
+from dynamo.component import Component
 from dynamo.config import TableConfig
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure
@@ -27,7 +28,7 @@ from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.stream import CHANGES_REQUEST, LOG_END, ChangesRequest, ChangesResponse
 from dynamo.model.cursors import NO_POSITION, Cursor, Standbys, node_of
 from dynamo.model.placements import count_in
-from dynamo.model.types import Actor, NodeId
+from dynamo.model.types import Actor, Instant, NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.ring.ring import Region
 
@@ -91,7 +92,7 @@ def carry_standbys(before: Cursor, epoch: int, newer: Standbys) -> Standbys:
     return standbys
 
 
-class LogEndSampler:
+class LogEndSampler(Component):
     """Samples the log ends of the members of other regions that share a local table."""
 
     def __init__(self, state: CoordinatorState) -> None:
@@ -113,27 +114,26 @@ class LogEndSampler:
             return None
         return max(self._sampled_ms + (SAMPLE_MS if self._is_wanted else IDLE_SAMPLE_MS), 0.0)
 
-    def is_due(self, now_ms: float) -> bool:
-        due_ms = self.deadline()
-        return due_ms is not None and now_ms >= due_ms
-
-    def sample(self, id: int, now_ms: float) -> list[Effect]:
+    def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         """Ask the connected members."""
+        if (due_ms := self.deadline()) is None or now_ms < due_ms:
+            return []
         linked = tuple(node for node in self._members if node in self._state.peers.up)
         self._sampled_ms, self._is_wanted = now_ms, len(linked) < len(self._members)
         if not linked:
             return []
-        self._samples.append(_Sample(id))
+        self._samples.append(_Sample(id := self._state.shared_ids.next()))
         return [Broadcast(linked, ChangesRequest(CHANGES_REQUEST, id, LOG_END, *NO_POSITION, 0))]
 
-    def record(self, node: NodeId, answer: ChangesResponse, wall_ms: int) -> None:
+    def record(self, node: NodeId, answer: ChangesResponse, now: Instant) -> list[Effect]:
         """Add an answer to its sample, if it has one."""
         region = self._state.ring.region_of(node)
         for sample in reversed(self._samples):
             if sample.id == answer.id and region is not None:
-                sample.wall_ms = max(sample.wall_ms, wall_ms)
+                sample.wall_ms = max(sample.wall_ms, now.wall_ms)
                 sample.ends.setdefault(region.name, {})[answer.actor] = answer.upto
-                return
+                break
+        return []
 
     def find_arrived(self, table: TableConfig, before_ms: int) -> Standbys:
         """Return the latest log ends before which all of a table's writes are in this region.

@@ -10,11 +10,13 @@ from clusters.follower import Follower
 
 from dynamo.coordination.reads import watch
 from dynamo.errors import Code
+from dynamo.messages.events import ClientGone
 from dynamo.messages.kv import Failed
 from dynamo.messages.stream import WATCH, ChangesResponse, Watch, WatchResponse
 from dynamo.model.cursors import Cursor, decode_cursor, encode_cursor, wrap_cursor
 from dynamo.model.types import Actor, TableId
 from dynamo.replica import change_reader
+from dynamo.testing.cluster.in_memory import CLIENT
 
 
 def put(cluster: DiskCluster, at: str, *keys: bytes, value: bytes = b"value") -> None:
@@ -56,6 +58,41 @@ def test_a_write_completes_a_long_poll() -> None:
     id = follower.begin("n1", 0)
     cluster.pass_ms(50)
     assert id in cluster.answers
+
+
+def test_a_silent_member_delays_a_page_only_briefly() -> None:
+    cluster = DiskCluster()
+    id = Follower(cluster).begin("n1", 5000)
+    cluster.hold("n3", "n1")
+    put(cluster, "n2", b"a")
+    cluster.pass_ms(watch.ANSWER_MS)
+    assert id not in cluster.answers
+    cluster.pass_ms(50)
+    assert len(cluster.answers[id].keys) == 1
+
+
+def test_an_answer_to_the_long_poll_counts_after_the_member_is_asked_again() -> None:
+    cluster = DiskCluster()
+    id = Follower(cluster).begin("n1", 5000)
+    cluster.hold("n3", "n1")
+    put(cluster, "n2", b"a")
+    cluster.hold("n1", "n3")
+    cluster.pass_ms(50)
+    assert id not in cluster.answers
+    cluster.held.remove(("n3", "n1"))
+    cluster.settle()
+    assert len(cluster.answers[id].keys) == 1
+
+
+def test_a_member_crash_does_not_end_a_long_poll() -> None:
+    cluster = DiskCluster()
+    id = Follower(cluster).begin("n1", 5000)
+    cluster.crash("n3")
+    cluster.pass_ms(500)
+    assert id not in cluster.answers
+    put(cluster, "n2", b"a")
+    cluster.pass_ms(50)
+    assert len(cluster.answers[id].keys) == 1
 
 
 def test_a_coordinator_crash_loses_no_change() -> None:
@@ -187,6 +224,16 @@ def test_watches_per_coordinator_are_bounded(monkeypatch: pytest.MonkeyPatch) ->
     ids = [follower.begin("n1", 1000) for _ in range(3)]
     assert [id in cluster.answers for id in ids] == [False, False, True]
     assert cluster.answers[ids[2]].code == Code.OVERLOADED
+
+
+def test_a_disconnected_client_frees_its_watch(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = DiskCluster()
+    follower = Follower(cluster)
+    monkeypatch.setattr(watch, "WATCHES_MAX", 1)
+    abandoned = follower.begin("n1", 1000)
+    cluster.feed("n1", ClientGone(CLIENT))
+    assert isinstance(follower.ask("n1", 1000), WatchResponse)
+    assert abandoned not in cluster.answers
 
 
 def test_long_polls_per_member_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
