@@ -8,7 +8,6 @@ library's errors.
 import asyncio
 import os
 import shutil
-import socket
 from collections.abc import Awaitable, Callable, Sequence
 from importlib import import_module
 from pathlib import Path
@@ -93,15 +92,6 @@ def find_program(name: str, package: str) -> str:
     if path is None:
         raise StoreUnavailable(f"{name} is missing: apt-get install {package}")
     return os.path.abspath(path)
-
-
-def free_ports(count: int) -> list[int]:
-    listeners = [socket.create_server((HOST, 0)) for _ in range(count)]
-    try:
-        return [int(listener.getsockname()[1]) for listener in listeners]
-    finally:
-        for listener in listeners:
-            listener.close()
 
 
 async def wait_ready(

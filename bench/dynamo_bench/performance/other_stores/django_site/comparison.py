@@ -27,6 +27,7 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo.toolkit.process.child import ChildProcess, python_command, tie_to_parent
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.measure import LatencyStats, closed_loop
@@ -36,7 +37,6 @@ from dynamo_bench.performance.other_stores.adapter import (
     HOST,
     INSTALL_HINT,
     TIMEOUT_S,
-    free_ports,
     wait_ready,
 )
 from dynamo_bench.performance.other_stores.django_site.visitor import Visitor
@@ -102,7 +102,7 @@ async def _measure(
 
 
 async def _start_site(stack: AsyncExitStack, url: str, plan: WebPlan, cwd: Path) -> list[Visitor]:
-    port = free_ports(1)[0]
+    port = reserve_port()
     options = ["--workers", str(plan.processes), "--bind", f"{HOST}:{port}", "--preload"]
     options += ["--no-control-socket", "--log-level", "warning"]
     command = python_command("gunicorn", *options, f"{__package__}.application:create({url!r})")

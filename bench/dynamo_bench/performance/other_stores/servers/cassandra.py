@@ -8,11 +8,11 @@ import os
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.performance.other_stores.adapter import (
     SERVERS,
     StoreUnavailable,
     find_program,
-    free_ports,
 )
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 
@@ -81,7 +81,7 @@ async def start_cassandra(stack: AsyncExitStack, directory: Path, home: Path) ->
     `home` is an installation or a directory of jars.
     """
     java, servers = _build_java_command(home), ServerGroup(stack, "Cassandra")
-    client_port, storage_port = free_ports(2)
+    client_port, storage_port = reserve_port(), reserve_port()
     for number, host in enumerate(HOSTS):
         config = _write_config(directory / f"cassandra-{number}", number, client_port, storage_port)
         command = [

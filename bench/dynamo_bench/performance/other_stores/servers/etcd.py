@@ -4,16 +4,17 @@ import json
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness.etcd import build_etcd_options
 from dynamo_bench.harness.http import fetch_page
-from dynamo_bench.performance.other_stores.adapter import HOST, SERVERS, find_program, free_ports
+from dynamo_bench.performance.other_stores.adapter import HOST, SERVERS, find_program
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup, split_address
 
 
 async def start_etcd(stack: AsyncExitStack, directory: Path) -> ServerGroup:
     """Return the members once they have a leader. Raises StoreUnavailable or CannotMeasure."""
     program, servers = find_program("etcd", "etcd-server"), ServerGroup(stack, "etcd")
-    ports = free_ports(2 * SERVERS)
+    ports = [reserve_port() for _ in range(2 * SERVERS)]
     client_ports = ports[:SERVERS]
     peers = [f"{HOST}:{port}" for port in ports[SERVERS:]]
     for number, port in enumerate(client_ports):

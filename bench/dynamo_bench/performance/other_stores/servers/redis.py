@@ -3,7 +3,8 @@
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from dynamo_bench.performance.other_stores.adapter import HOST, SERVERS, find_program, free_ports
+from dynamo.toolkit.process.ports import reserve_port
+from dynamo_bench.performance.other_stores.adapter import HOST, SERVERS, find_program
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 
 SETTINGS = {
@@ -20,7 +21,7 @@ SETTINGS = {
 async def start_redis(stack: AsyncExitStack, directory: Path) -> ServerGroup:
     """Return the servers, the primary first. Raises StoreUnavailable or CannotMeasure."""
     program, servers = find_program("redis-server", "redis-server"), ServerGroup(stack, "Redis")
-    ports = free_ports(SERVERS)
+    ports = [reserve_port() for _ in range(SERVERS)]
     for number, port in enumerate(ports):
         command = [program, "--port", str(port)]
         for name, value in SETTINGS.items():

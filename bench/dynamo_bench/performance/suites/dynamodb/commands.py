@@ -13,12 +13,13 @@ import uvloop
 from rich.console import RenderableType
 
 from dynamo.toolkit.process.extras import format_install_line
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness import output
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
 from dynamo_bench.harness.options import Directory, Json, Release, Rounds, Seconds, refuse_options
 from dynamo_bench.harness.releases import build_release_table, open_release
 from dynamo_bench.harness.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
-from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
+from dynamo_bench.performance.other_stores.adapter import HOST
 from dynamo_bench.performance.suites.dynamodb.comparison import (
     DYNALITE,
     GATEWAY,
@@ -144,7 +145,7 @@ def dynamodb_retail(
     invoices = _read_invoices(file, lines)
 
     async def run() -> tuple[float, Report, int]:
-        (port,) = free_ports(1)
+        port = reserve_port()
         async with Cluster(directory, dynamodb_port=port) as cluster:
             load_s = await asyncio.to_thread(load, f"http://{HOST}:{port}", invoices)
             report = await asyncio.to_thread(verify, f"http://{HOST}:{port}", invoices)

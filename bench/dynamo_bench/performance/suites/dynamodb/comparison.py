@@ -14,13 +14,14 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.dynamodb import Connection
 from dynamo_bench.harness.measure import closed_loop
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import compute_median_ratios, run_rounds
-from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
+from dynamo_bench.performance.other_stores.adapter import HOST
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 from dynamo_bench.performance.suites.dynamodb import mix
 from dynamo_bench.performance.suites.dynamodb.workloads import (
@@ -183,7 +184,7 @@ class _Step(NamedTuple):
 async def compare(plan: Plan) -> Result:
     """Start both servers and measure them. Raises CannotMeasure."""
     async with AsyncExitStack() as stack:
-        our_port, their_port = free_ports(2)
+        our_port, their_port = reserve_port(), reserve_port()
         cluster = await stack.enter_async_context(Cluster(plan.directory, dynamodb_port=our_port))
         requests = mix.Mix()
         gateway = _Server(GATEWAY, our_port, [*cluster.pids, cluster.gateway_pid], plan, requests)

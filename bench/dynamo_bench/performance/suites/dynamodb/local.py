@@ -10,12 +10,13 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from dynamo.toolkit.process.child import python_command
+from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.dynamodb import ConnectionPool
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import run_rounds
-from dynamo_bench.performance.other_stores.adapter import HOST, free_ports
+from dynamo_bench.performance.other_stores.adapter import HOST
 from dynamo_bench.performance.other_stores.servers.group import ServerGroup
 from dynamo_bench.performance.other_stores.shared import read_node_pid
 from dynamo_bench.performance.suites.dynamodb.comparison import DYNALITE, GATEWAY, GRACE_S
@@ -47,7 +48,7 @@ async def compare_local(
 
 
 async def _measure(dynalite: str, parent: Path | None, server: str) -> dict[str, float]:
-    (port,) = free_ports(1)
+    port = reserve_port()
     command = [dynalite, "--createTableMs", "0", "--deleteTableMs", "0"]
     if server == GATEWAY:
         command = [*python_command("dynamo_ddb", "serve", "--data", "data")]
