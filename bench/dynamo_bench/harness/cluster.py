@@ -15,11 +15,11 @@ from typing import Any
 
 from dynamo.toolkit.inputs.yaml_files import read_yaml
 from dynamo.toolkit.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
-from dynamo.toolkit.process.ports import find_base_port
+from dynamo.toolkit.process.ports import PORTS_PER_BLOCK, find_base_port
 from dynamo.wire.tls import Tls
 
 NODES = 3
-PORTS = range(21_000, 30_000, 300)
+PORTS = range(21_000, 30_000, PORTS_PER_BLOCK)
 """Candidate base ports, below the ephemeral range."""
 
 PORT_GROUPS = (0, 100, 200)
@@ -208,12 +208,8 @@ def read_status_bytes(pid: int, field: str) -> int:
 
 
 def free_base_port(groups: Sequence[int] = PORT_GROUPS, nodes: int = NODES) -> int:
-    """Return a base port with `nodes` free ports at each offset in `groups`.
-
-    Ports are not reserved, so concurrent processes start their search at different candidates.
-    """
-    first = os.getpid() % len(PORTS)
-    base = find_base_port([*PORTS[first:], *PORTS[:first]], groups, nodes)
+    """Return a base port with `nodes` free ports at each offset in `groups`."""
+    base = find_base_port(PORTS, groups, nodes)
     if base is None:
         raise CannotMeasure(
             f"no free ports from {PORTS.start} to {PORTS.stop}; stop other local clusters"

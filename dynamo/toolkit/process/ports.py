@@ -2,8 +2,12 @@
 
 import socket
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from dynamo.toolkit.process.listening import bind_sockets
+
+PORTS_PER_BLOCK = 300
+_claimed_blocks: set[int] = set()
 
 
 def probe_port(address: str, port: int) -> None:
@@ -27,13 +31,24 @@ def reserve_port() -> int:
 
 
 def find_base_port(candidates: Iterable[int], offsets: Sequence[int], count: int) -> int | None:
-    """Return the first candidate with `count` free loopback ports at each of the offsets."""
+    """Return the first candidate with `count` free loopback ports at each of the offsets.
+
+    Until this process exits, no other that calls this function gets ports from the same blocks.
+    """
     for base in candidates:
-        try:
-            for offset in offsets:
-                for index in range(count):
-                    probe_port("127.0.0.1", base + offset + index)
-        except OSError:
-            continue
-        return base
+        ports = [base + offset + index for offset in offsets for index in range(count)]
+        with suppress(OSError):
+            for port in ports:
+                _claim_block(port - port % PORTS_PER_BLOCK)
+                probe_port("127.0.0.1", port)
+            return base
     return None
+
+
+def _claim_block(first: int) -> None:
+    """Hold the block's first UDP port, which leaves all its TCP ports free. Raises OSError."""
+    if first not in _claimed_blocks:
+        with socket.socket(type=socket.SOCK_DGRAM) as claim:
+            claim.bind(("127.0.0.1", first))
+            claim.detach()
+        _claimed_blocks.add(first)

@@ -12,7 +12,6 @@ import asyncio
 import json
 import os
 import signal
-import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -28,7 +27,7 @@ from timing.polling import pause
 
 from dynamo.config import builtin
 from dynamo.toolkit.process.child import python_command
-from dynamo.toolkit.process.ports import find_base_port
+from dynamo.toolkit.process.ports import PORTS_PER_BLOCK, find_base_port
 from dynamo_bench.harness.forks import PROGRAMS, ForkedProcess
 from dynamo_node.config.renderer import render
 
@@ -36,7 +35,7 @@ LIFE_S = 150
 DEADLINE_S = 90.0
 """It only ends a hang. On a slow machine, growing a secured cluster takes half a minute."""
 STOP_S = 20.0
-PORT_BLOCKS = range(32_400, 21_000, -300)
+PORT_BLOCKS = range(32_400, 21_000, -PORTS_PER_BLOCK)
 """Below the ephemeral port range. Descending, because the benchmarks use the ports below 30,000."""
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
@@ -313,13 +312,10 @@ def free_port(nodes: int) -> int:
 
 @cache
 def _claim_port_block() -> Iterator[int]:
-    """Bind a block's first port until this process exits, and cycle through its base ports."""
-    for first in PORT_BLOCKS:
-        with socket.socket() as claim, suppress(OSError):
-            claim.bind(("127.0.0.1", first))
-            claim.detach()
-            return cycle(range(first + 10, first + 100, 10))
-    raise AssertionError(f"no free block of ports in {PORT_BLOCKS}")
+    """Claim a block until this process exits, and cycle through its base ports."""
+    first = find_base_port(PORT_BLOCKS, (0,), 1)
+    assert first is not None, f"no free block of ports in {PORT_BLOCKS}"
+    return cycle(range(first + 10, first + 100, 10))
 
 
 def _is_stopped(pid: int) -> bool:
