@@ -6,7 +6,7 @@
 
 Invariant: a task is resumed exactly once for each `Ask` that it yields: when every request has a
 reply, when `enough` says so, or at the timeout. A lost link is a refusal. Later replies are
-ignored, so each round needs request ids of its own.
+ignored. A round needs new request ids, unless a late reply to the previous one should count.
 
 The end of the epoch raises `Interrupted` in every task. One that serves a client catches it.
 """
@@ -221,6 +221,8 @@ class Exchanges(Component):
                 )
                 self.requests |= dict.fromkeys(step.pending, wait)
                 heappush(self._timeouts, wait[:3])
+                if len(self._timeouts) > 2 * len(self.tasks) + 64:  # a long wait hides ended ones
+                    self._timeouts = sorted([each[:3] for each in self.tasks.values()])
                 if self._alarm is not None:
                     self._alarm.note_timer(wait.until_ms)
                 break

@@ -90,3 +90,16 @@ def test_an_earlier_timeout_keeps_no_finished_task_s_replies_in_memory():
     runner.on_response("a", response, Instant(30, 0))
     response = weakref.ref(response)
     assert (runner.deadline(), response()) == (110, None)
+
+
+def test_ended_waits_do_not_accumulate_behind_a_long_one():
+    runner, _ = start()
+
+    def task(id):
+        yield Ask([Send("c", GET.message._replace(id=id))], 500)
+
+    for id in range(1000):
+        runner.start(task(id), 20)
+        runner.same("c", id, 20)
+    assert len(runner._timeouts) < 100
+    assert runner.advance(set(), 110) == [DONE]
