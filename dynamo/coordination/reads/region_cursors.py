@@ -122,7 +122,8 @@ class LogEndSampler(Component):
         self._sampled_ms, self._is_wanted = now_ms, len(linked) < len(self._members)
         if not linked:
             return []
-        self._samples.append(_Sample(id := self._state.shared_ids.next()))
+        id = self._state.shared_ids.next()
+        self._samples.append(_Sample(id))
         return [Broadcast(linked, ChangesRequest(CHANGES_REQUEST, id, LOG_END, *NO_POSITION, 0))]
 
     def record(self, node: NodeId, answer: ChangesResponse, now: Instant) -> list[Effect]:

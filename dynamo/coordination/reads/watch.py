@@ -147,7 +147,7 @@ class WatchCoordinator(Exchanges):
 
     def client_disconnected(self, client: int) -> None:
         for task in [task for source, task in self._open.values() if source == client]:
-            self.interrupt(task, self.now_ms)
+            self.interrupt(task, self.now_ms)  # its response is dropped
 
     def _open_page(self, request: Watch) -> _Page | Failure:
         try:
@@ -190,7 +190,7 @@ class WatchCoordinator(Exchanges):
         yield poll
         if has_changes := any(map(_has_changes, poll.replies)):
             yield poll.extend(LINGER_MS)
-        replies = poll.replies
+        replies = list(poll.replies)
         if has_changes and (rest := set(poll.list_silent())):
             # The same id ends the members' polls, and an answer that is on its way still counts.
             last = Ask(_build_requests(id, page, rest, 0), self._compute_answer_ms(page, rest))
@@ -199,9 +199,10 @@ class WatchCoordinator(Exchanges):
         page.answers = {
             each.node: cast(ChangesResponse, each.message) for each in replies if not each.cause
         }
-        is_valid = page.answers and all(each.reaches for each in page.answers.values())
-        if is_valid and not has_changes and self.now_ms < until_ms:
-            # Members at their long-poll limit answer at once. The client must not poll in a loop.
+        is_resumable = page.answers and all(each.reaches for each in page.answers.values())
+        if is_resumable and not has_changes and self.now_ms < until_ms:
+            # Members at their long-poll limit answer at once. Hold the page until its deadline, or
+            # the client would poll in a busy loop.
             yield Pause(until_ms + answer_ms - self.now_ms)
 
     def _choose_standbys(self, page: _Page, asked: AbstractSet[NodeId]) -> None:
