@@ -1,4 +1,7 @@
-"""Run `dynamo-node up` in a temporary directory for a benchmark."""
+"""Run `dynamo-node up` in a temporary directory for a benchmark.
+
+Client processes import this module on the last release too, so it may use only what that has.
+"""
 
 import asyncio
 import json
@@ -15,11 +18,11 @@ from typing import Any
 
 from dynamo.toolkit.inputs.yaml_files import read_yaml
 from dynamo.toolkit.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
-from dynamo.toolkit.process.ports import PORTS_PER_BLOCK, find_base_port
+from dynamo.toolkit.process.ports import find_base_port
 from dynamo.wire.tls import Tls
 
 NODES = 3
-PORTS = range(21_000, 30_000, PORTS_PER_BLOCK)
+PORTS = range(21_000, 30_000, 300)
 """Candidate base ports, below the ephemeral range."""
 
 PORT_GROUPS = (0, 100, 200)

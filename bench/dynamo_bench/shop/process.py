@@ -21,9 +21,6 @@ FIRST_NODE = -500
 PORT_GROUPS, PORTS_EACH = (0, 100, 200, 400, 500), 11
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 60.0
-ATTEMPTS = 5
-"""Another process may take a port between the probe and the start."""
-PORT_CONFLICT_MESSAGES = ("is in use", "cannot be used for")
 
 
 class ShopProcess:
@@ -68,10 +65,14 @@ class ShopProcess:
         """Start on the same data, from now on with `python` if given. Raises CannotMeasure."""
         if python:
             self._command = [*python, "-m", "dynamo_shop"]
-        for _ in range(ATTEMPTS):
-            if await self._try_start():
-                return
-        raise CannotMeasure(f"port conflicts in all {ATTEMPTS} starts:\n{self.log_tail()}")
+        self._port = self._port or free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
+        ready_file = self._path / "ready.json"
+        options = ["--port", str(self._port), "--data", str(self._path / "data"), *self._options]
+        command = [*self._command, "up", "--ready-file", str(ready_file), *options]
+        self._process = ChildProcess(
+            tie_to_parent(command), on_stderr=partial(append_line, self._log)
+        )
+        self.facts = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
 
     async def stop(self) -> None:
         """Stop the shop and keep its data. Raises CannotMeasure."""
@@ -108,22 +109,3 @@ class ShopProcess:
     def log_tail(self) -> str:
         """Return the last lines of output."""
         return self._process.output_tail() if self._process else ""
-
-    async def _try_start(self) -> bool:
-        """Start the shop. Return False on a port conflict."""
-        port = self._port or free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
-        ready_file = self._path / "ready.json"
-        options = ["--port", str(port), "--data", str(self._path / "data"), *self._options]
-        command = [*self._command, "up", "--ready-file", str(ready_file), *options]
-        self._process = ChildProcess(
-            tie_to_parent(command), on_stderr=partial(append_line, self._log)
-        )
-        try:
-            self.facts = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
-        except CannotMeasure:
-            has_conflict = any(message in self.log_tail() for message in PORT_CONFLICT_MESSAGES)
-            if has_conflict and self._process.status is not None:
-                return False
-            raise
-        self._port = port
-        return True

@@ -1,13 +1,15 @@
 """Find and check free ports before starting servers on them."""
 
+import os
 import socket
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from dynamo.toolkit.process.listening import bind_sockets
 
 PORTS_PER_BLOCK = 300
-_claimed_blocks: set[int] = set()
+_claims: set[tuple[int, int]] = set()
+"""The id of the process, which a fork changes, and the first port of each block that it holds."""
 
 
 def probe_port(address: str, port: int) -> None:
@@ -33,22 +35,21 @@ def reserve_port() -> int:
 def find_base_port(candidates: Iterable[int], offsets: Sequence[int], count: int) -> int | None:
     """Return the first candidate with `count` free loopback ports at each of the offsets.
 
-    Until this process exits, no other that calls this function gets ports from the same blocks.
+    This process claims the blocks of PORTS_PER_BLOCK ports that contain them, until it exits. Other
+    processes then skip those blocks, but this one gets the same ports again while they are free.
     """
     for base in candidates:
         ports = [base + offset + index for offset in offsets for index in range(count)]
-        with suppress(OSError):
+        wanted = {(os.getpid(), port - port % PORTS_PER_BLOCK) for port in ports} - _claims
+        with suppress(OSError), ExitStack() as stack:
+            # A claim is a bound UDP port, which leaves the TCP ports free.
+            claims = [stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in wanted]
+            for claim, (_, first) in zip(claims, sorted(wanted), strict=True):
+                claim.bind(("127.0.0.1", first))
             for port in ports:
-                _claim_block(port - port % PORTS_PER_BLOCK)
                 probe_port("127.0.0.1", port)
+            for claim in claims:
+                claim.detach()
+            _claims.update(wanted)
             return base
     return None
-
-
-def _claim_block(first: int) -> None:
-    """Hold the block's first UDP port, which leaves all its TCP ports free. Raises OSError."""
-    if first not in _claimed_blocks:
-        with socket.socket(type=socket.SOCK_DGRAM) as claim:
-            claim.bind(("127.0.0.1", first))
-            claim.detach()
-        _claimed_blocks.add(first)

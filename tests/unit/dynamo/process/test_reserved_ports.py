@@ -26,12 +26,20 @@ def test_a_reserved_port_is_not_assigned_again() -> None:
             assert other.getsockname()[1] not in reserved
 
 
-def test_two_processes_never_get_the_same_range_of_ports() -> None:
-    """No server is listening yet, and each range spans two blocks."""
-    arguments = range(18_000, 21_000, PORTS_PER_BLOCK), (0, 500), 3
-    ours = find_base_port(*arguments)
+CANDIDATES = range(18_000, 21_000, PORTS_PER_BLOCK)
+
+
+def find_in_another_process(*arguments) -> int:
     program = f"from {find_base_port.__module__} import *; print(find_base_port(*{arguments}))"
-    theirs = int(subprocess.check_output([sys.executable, "-c", program]))
-    assert abs(theirs - ours) >= 2 * PORTS_PER_BLOCK
-    for port in (ours, ours + 502):
-        probe_port("127.0.0.1", port)
+    return int(subprocess.check_output([sys.executable, "-c", program]))
+
+
+@pytest.mark.slow
+def test_only_the_returned_ports_are_kept_from_other_processes() -> None:
+    """No server is listening yet, and each range spans two blocks."""
+    rejected = find_in_another_process(CANDIDATES, (0, 500), 3)
+    with socket.create_server(("127.0.0.1", rejected + 1)):
+        ours = find_base_port(CANDIDATES, (0, 500), 3)
+    assert ours == find_base_port([ours], (0, 500), 3) > rejected
+    assert find_in_another_process(CANDIDATES, (0,), 3) == rejected
+    assert find_in_another_process(CANDIDATES, (0, 500), 3) >= ours + 2 * PORTS_PER_BLOCK
