@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 BUGS = {
     "force ignores reachable copies": (forcing, "find_last_copies", lambda *_: (), DISCARDED, 14),
-    "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 81),
+    "the dry run omits losses": (force_preview, "describe_losses", lambda *_: [], UNANNOUNCED, 159),
     "the dry run omits rewinds": (force_preview, "describe_effects", lambda _: [], UNANNOUNCED, 1),
     "an epoch forgets the copies": (Transfers, "keep_copied", lambda *_: None, RECOPIED, 3),
     "doctor advises a cancel": (

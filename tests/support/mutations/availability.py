@@ -42,7 +42,7 @@ MUTATIONS = {
         Mutation(
             "The retries after a short pause are too old to deduplicate.",
             ((proposers, "widen_window", lambda register, _, window, __: (register, window)),),
-            seed=1,
+            seed=3,
         ),
         _PAUSE._replace(kind="strong", wear="hot_item", lead_ms=40),
         "too old to deduplicate",

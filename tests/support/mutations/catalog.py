@@ -301,7 +301,7 @@ MUTATIONS = {
         "After a crash between the two, recovery skips log entries that it needs.",
         ((checkpoint.Checkpoint, "slices", _position_first),),
         _CRASHES,
-        seed=4,
+        seed=1,
     ),
     "dot reissued after a crash": Mutation(
         "A new write reuses a dot, and replicas drop it as known (Riak's kv679).",
@@ -389,6 +389,7 @@ MUTATIONS = {
         "A gap is declared seen although a replica may hold something in it.",
         ((PutCoordinator, "_settle", _agree_too_early),),
         _UNSYNCED_CRASHES._replace(kinds=("crash", "slow disk", "flapping")),
+        seed=1,
     ),
     "acknowledgement counted twice": Mutation(
         "A message that arrives twice makes a quorum of one.",

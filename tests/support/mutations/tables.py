@@ -32,7 +32,7 @@ MUTATIONS = {
         "N is raised, and reads ask owners that have nothing yet.",
         ((Schema, "effective_tables", _skip_transition),),
         _ALTERED,
-        seed=4,
+        seed=11,
     ),
     "quorum transition ends before replicas converge": Mutation(
         "R is lowered, and reads ask the one owner that a write did not reach.",
