@@ -1,10 +1,12 @@
 """Crashes that lose no disk."""
 
 import asyncio
+import re
 from random import Random
 
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.chaos.dynamodb.gateways import GatewayServer
+from dynamo_bench.chaos.lifecycle.deployment import NAMES
 from dynamo_bench.chaos.lifecycle.diagnosis import follow_remedies, require_errors
 from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.events.event import Event
@@ -55,11 +57,23 @@ async def join_absent_node(scenario: Scenario, rng: Random) -> str:
     findings = (await cluster.operator.run("doctor", statuses=ANY_VERDICT))["findings"]
     if wrong := [each["problem"] for each in findings if each["tables"]]:
         raise Violation(f"every table serves, but doctor says: {wrong[0]}")
-    remedies = [each["remedy"] for each in findings if each["node"] == "typo"]
-    await follow_remedies(cluster, remedies[:1])
+    new = next((name for name in NAMES if name not in cluster.members), None)
+    if new is None:
+        await cluster.operator.member("cancel")
+    else:
+        remedy = " ".join(each["remedy"] for each in findings if each["node"] == "typo")
+        if (advised := re.search(r"`dynamo member (.*) NEW --address HOST:PORT`", remedy)) is None:
+            raise Violation(f"doctor does not say how to replace the absent node: {remedy!r}")
+        cluster.workers.pop(new, None)
+        await cluster.start_waiting(new)
+        address = cluster.seeds[NAMES.index(new)]
+        await cluster.operator.member(*advised[1].split(), new, "--address", address)
+        cluster.members.remove(replaced)
     await cluster.start_nodes(down)
     await cluster.wait_for_nodes()
-    return f"for {replaced}, while {down} was down"
+    if new:
+        await cluster.destroy(replaced)
+    return f"for {replaced}, while {down} was down; {f'{new} joined' if new else 'cancelled'}"
 
 
 EVENTS = (
