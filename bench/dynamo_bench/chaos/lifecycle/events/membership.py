@@ -17,7 +17,7 @@ async def grow(scenario: Scenario, rng: Random) -> str:
     cluster = scenario.cluster
     spare = [name for name in NAMES if name not in cluster.members]
     joining = rng.sample(spare, 2 if len(cluster.members) == 1 else 1)
-    await _excuse_unreplicated_watches(scenario)
+    await excuse_unreplicated_watches(scenario)
     await cluster.add(*joining)
     if scenario.is_upgraded:
         await cluster.wait_for_system_tables()
@@ -28,7 +28,7 @@ async def shrink(scenario: Scenario, rng: Random) -> str:
     cluster = scenario.cluster
     leaving, size = rng.choice(cluster.members), len(cluster.members) - 1
     await set_n_where(scenario, lambda n: n > size, size)
-    await _excuse_unreplicated_watches(scenario)
+    await excuse_unreplicated_watches(scenario)
     await cluster.remove(leaving)
     await cluster.wait_for_system_tables()
     return f"removed {leaving}"
@@ -39,7 +39,7 @@ async def change_workers(scenario: Scenario, rng: Random) -> str:
     cluster = scenario.cluster
     name = rng.choice(cluster.members)
     count = rng.choice([n for n in range(1, WORKER_PORTS + 1) if n != cluster.workers.get(name, 1)])
-    await _excuse_unreplicated_watches(scenario)
+    await excuse_unreplicated_watches(scenario)
     cluster.workers[name] = count
     await cluster.restart(name)
     return f"{name} has {count}"
@@ -79,7 +79,7 @@ async def fetch_n(scenario: Scenario) -> dict[str, int]:
     return {name: (tables.get(name) or tables[f"tx.{name}"])["n"] for name in scenario.tables}
 
 
-async def _excuse_unreplicated_watches(scenario: Scenario) -> None:
+async def excuse_unreplicated_watches(scenario: Scenario) -> None:
     """A cursor needs an owner that stays, and a partition that moves at N=1 has none."""
     for name, n in (await fetch_n(scenario)).items():
         if n == 1 and not scenario.owners[name].is_transactional:

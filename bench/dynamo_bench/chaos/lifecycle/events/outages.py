@@ -10,7 +10,12 @@ from dynamo_bench.chaos.lifecycle.deployment import NAMES
 from dynamo_bench.chaos.lifecycle.diagnosis import follow_remedies, require_errors
 from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.events.event import Event
-from dynamo_bench.chaos.lifecycle.events.membership import SAFE_N, can_lose_a_node, set_n_where
+from dynamo_bench.chaos.lifecycle.events.membership import (
+    SAFE_N,
+    can_lose_a_node,
+    excuse_unreplicated_watches,
+    set_n_where,
+)
 from dynamo_bench.chaos.lifecycle.load import TableLoad
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
@@ -48,6 +53,7 @@ async def join_absent_node(scenario: Scenario, rng: Random) -> str:
     """With a member down, replace another by a node that never starts. Every table must serve."""
     cluster = scenario.cluster
     down, replaced = rng.sample(cluster.members, 2)
+    await excuse_unreplicated_watches(scenario)
     await set_n_where(scenario, lambda n: n != SAFE_N, SAFE_N)
     await cluster.nodes[down].kill()
     await cluster.operator.member(
