@@ -23,7 +23,6 @@ DURABLE_GETS: Final = 7
 QUERIES: Final = 8
 BATCHES: Final = 9
 STRONG: Final = 10
-STREAMS: Final = 11
 EXPIRY: Final = 12
 SHARED: Final = 14
 """Components with this tag draw ids from `CoordinatorState.shared_ids`. Each is offered every

@@ -30,7 +30,6 @@ from dynamo.coordination.reads.region_cursors import (
     find_stream_region,
     includes_every_write,
 )
-from dynamo.coordination.request_ids import STREAMS, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, Reply, Steps, Task
@@ -128,7 +127,6 @@ class WatchCoordinator(Exchanges):
         target = state.rings.target
         self._bulk_target = target if is_bulk_change(state.ring, target) else None
         self._state, self._restores = state, restores
-        self._ids = RequestIds(STREAMS, state.identity.first_request())
         self._open: dict[int, tuple[Source, Task]] = {}
         self._ownership: dict[tuple[TableId, bool], TableOwnership] = {}
         """Cached replica layout of each watched table, in the ring and in the target."""
@@ -140,7 +138,7 @@ class WatchCoordinator(Exchanges):
         """Start collecting the changes after the request's cursor."""
         if isinstance(page := self._open_page(request), Failure):
             return [Send(source, failed(request.id, page))]
-        id = self._ids.next()
+        id = self._state.shared_ids.next()
         task = self._serve(id, source, page)
         self._open[id] = source, task
         return self.start(task, now.monotonic_ms)
