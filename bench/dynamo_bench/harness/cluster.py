@@ -1,7 +1,4 @@
-"""Run `dynamo-node up` in a temporary directory for a benchmark.
-
-Client processes import this module on the last release too, so it may use only what that has.
-"""
+"""Run `dynamo-node up` in a temporary directory for a benchmark."""
 
 import asyncio
 import json
@@ -16,6 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+# Client processes load this module on the last release too, so import only what that has.
 from dynamo.toolkit.inputs.yaml_files import read_yaml
 from dynamo.toolkit.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
 from dynamo.toolkit.process.ports import find_base_port
