@@ -14,18 +14,21 @@ from simulator.simulated_loop import ClientProcess, Simulation
 from dynamo.config import TableConfig
 from dynamo.limits import Timing
 from dynamo.model.types import TableId
+from dynamo.ring.hashing import list_partitions
 from dynamo.testing.faults.regions import RegionFaults
 from dynamo_bench.shop.zones.cart_faults import PRODUCTS, check_carts
 from dynamo_client import connect
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.gateway.cookies import ACCESS
+from dynamo_shop.gateway.cookies import ACCESS, GUEST
+from dynamo_shop.gateway.visit import _name_guest
 from dynamo_shop.runtime.hosting.serve import (
     PROBE_TIMEOUT_MS,
     SERVING_PROBE_INTERVAL_S,
     run_background_tasks,
 )
+from dynamo_shop.services.cart.servicer import CARTS
 from dynamo_shop.store.tables import open_tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -394,15 +397,28 @@ def test_addition_counts_once_if_only_one_attempt_has_the_login(tmp_path):
     run_two_shops(tmp_path, scenario)
 
 
+async def find_guest(simulation, shop, is_owned):
+    """Return a guest whose cart the first node owns, or does not own."""
+    db, first = shop.tables._database, next(iter(simulation.cluster.machines))
+    table, ring = (await db.tables())[CARTS.name], db.ring()
+    for secret in map(str, range(100)):
+        (at,) = list_partitions(table["id"], [_name_guest(secret).encode()], ring.partitions)
+        if (first in ring.preference_list(at, table["n"])) == is_owned:
+            guest = Shopper(shop)
+            guest.client.cookies.set(GUEST, secret, shop.guest().base_url.host)
+            return guest
+    raise AssertionError("no such guest")
+
+
 def test_every_product_can_be_browsed_beside_a_node_that_owns_only_some(tmp_path):
     async def scenario(simulation, shop, other):
         ids = [f"item{number}" for number in range(19)]
         for id in ids:
             await other.stock(id)
+        ann, bob = [await find_guest(simulation, shop, is_owned) for is_owned in (True, False)]
         await simulation.passing(12_000)
         async with partition(simulation):
             await simulation.passing(12_000)
-            ann = Shopper(shop)
             for id in ids:
                 started_ms = simulation.world.now
                 assert f"{id.title()} $8.99" in (await ann.open(f"/product/{id}")).text
@@ -410,5 +426,7 @@ def test_every_product_can_be_browsed_beside_a_node_that_owns_only_some(tmp_path
             for id in ids[:6]:
                 await ann.add_to_cart(id)
             assert "$53.94" in ann.page.text
+            await bob.open("/product/item0")
+            assert CLOSED in (await bob.submit("/cart", 503)).text
 
     run_two_shops(tmp_path, scenario, nodes=4)
