@@ -21,7 +21,8 @@ PROTOCOL_14: Final = 14
 PROTOCOL_15: Final = 15
 PROTOCOL_16: Final = 16
 PROTOCOL_17: Final = 17
-PROTOCOL_MAX: Final = PROTOCOL_17
+PROTOCOL_18: Final = 18
+PROTOCOL_MAX: Final = PROTOCOL_18
 """The newest version that this code supports."""
 
 # The version that added each feature. Compare a version with these names, never with a number.
