@@ -5,6 +5,7 @@ therefore wins. A write leaves the buffer only when it has succeeded or has been
 """
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
@@ -20,6 +21,8 @@ from dynamo_client.transfer.latest_writes import Failures, write_latest
 
 BUFFERED_WRITES_MAX, BUFFERED_BYTES_MAX = 500, 4 << 20
 """When a batch is sent. Raising them saves round trips; lowering them saves memory."""
+
+_INTERRUPTS = KeyboardInterrupt, asyncio.CancelledError
 
 
 class WritesFailed(DynamoError):
@@ -50,7 +53,8 @@ class BatchWriter(Generic[V]):
 
     A write replaces the stored item, with any siblings, and an item's last write wins. A call that
     sends a batch raises WritesFailed for the writes that retries did not complete; the writer
-    stays usable. Leaving the block sends the rest, even after an error, but not after an interrupt.
+    stays usable. Leaving the block sends the rest, also after an error, `sys.exit` or the closing
+    of a generator. After Ctrl-C or a cancellation, it logs a warning with their number instead.
     """
 
     def __init__(self, table: BatchTable, timeout_ms: float) -> None:
@@ -87,8 +91,19 @@ class BatchWriter(Generic[V]):
         trace: TracebackType | None,
     ) -> None:
         self._is_open = False
-        if isinstance(error, Exception | None):
-            await self.flush()
+        try:
+            if not is_interrupt(error):
+                await self.flush()
+        finally:
+            self._report_unsent()
+
+    def _report_unsent(self) -> None:
+        if self._buffer:
+            logging.getLogger("dynamo_client").warning(
+                "A batch writer of %s was stopped, and its last %d writes may not have been stored",
+                self._table.name,
+                len(self._buffer),
+            )
 
     def _encode(self, key: object, value: object, sort_key: object, ttl: Ttl) -> Write[Any]:
         if not self._is_open:  # nothing would send the last batch
@@ -117,3 +132,10 @@ class BatchWriter(Generic[V]):
         self._bytes -= size
         if failures:
             raise WritesFailed(self._table.name, failures)
+
+
+def is_interrupt(error: BaseException | None) -> bool:
+    """Return whether the error asks the program to stop without further waiting."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(_INTERRUPTS) is not None
+    return isinstance(error, _INTERRUPTS)

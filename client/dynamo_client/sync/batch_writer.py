@@ -1,5 +1,6 @@
 """The blocking interface to `dynamo_client.batch_writer`."""
 
+import os
 import threading
 from types import TracebackType
 from typing import Generic, Self
@@ -17,6 +18,7 @@ class BatchWriter(Generic[V]):
 
     def __init__(self, caller: LoopThread, writer: batch_writer.BatchWriter[V]) -> None:
         self._caller, self._writer, self._lock = caller, writer, threading.RLock()
+        self._pid = os.getpid()
 
     def put(self, key: Key, value: V, *, sort_key: Key = b"", ttl: Ttl = None) -> None:
         """Add a write, as for the table's `put`. Raises InvalidRequest at once if it is invalid."""
@@ -42,8 +44,15 @@ class BatchWriter(Generic[V]):
         trace: TracebackType | None,
     ) -> None:
         self._writer._is_open = False
-        if isinstance(error, Exception | None):
-            self.flush()
+        if self._pid != os.getpid():  # the buffered writes are the parent's
+            return
+        try:
+            if not batch_writer.is_interrupt(error):
+                with self._lock:
+                    if self._writer._buffer:
+                        self.flush()
+        finally:
+            self._writer._report_unsent()
 
     def _submit(self, key: Key, value: object, sort_key: Key, ttl: Ttl) -> None:
         self._caller.check()  # a forked child's writes would never be sent

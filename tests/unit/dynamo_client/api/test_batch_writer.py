@@ -1,16 +1,28 @@
 """`batch_writer` on each kind of table. `test_same_verbs.py` has it in every client."""
 
 import asyncio
+import os
 import pickle
-from collections.abc import Iterator
+import sys
+from collections.abc import AsyncGenerator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
+from drivers.table_operations import enter, settle
 
-from dynamo_client import InvalidRequest, Unavailable, WritesFailed, batch_writer, connect, sync
+from dynamo_client import (
+    Client,
+    Closed,
+    InvalidRequest,
+    Unavailable,
+    WritesFailed,
+    batch_writer,
+    connect,
+    sync,
+)
 from dynamo_node import LocalCluster, ThreadedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
@@ -19,8 +31,14 @@ NAMES = ("cart", "session", "catalog", "ledger", "seats")
 
 
 @pytest.fixture(scope="module")
-def db() -> Iterator[sync.Database]:
-    with ThreadedCluster() as cluster, sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+def seeds() -> Iterator[str]:
+    with ThreadedCluster() as cluster:
+        yield cluster.seeds
+
+
+@pytest.fixture(scope="module")
+def db(seeds: str) -> Iterator[sync.Database]:
+    with sync.connect(seeds, timeout_ms=20_000) as db:
         db.transactions.create_table("seats")
         yield db
 
@@ -121,3 +139,76 @@ async def test_an_outage_is_retried_or_reported(name: str, tmp_path: Path) -> No
             await asyncio.gather(cluster.start("n2"), cluster.start("n3"))
             await flush
         assert (await table.get("k")).values == [2]
+
+
+@pytest.mark.parametrize("client", [connect, Client, sync.connect])
+@pytest.mark.parametrize(
+    ("error", "is_sent"),
+    [
+        (SystemExit(0), True),
+        (BaseException(), True),
+        (KeyboardInterrupt(), False),
+        (asyncio.CancelledError(), False),
+        (BaseExceptionGroup("", [KeyboardInterrupt()]), False),
+    ],
+    ids=repr,
+)
+async def test_the_rest_is_sent_or_reported(
+    seeds: str, client: Any, error: BaseException, is_sent: bool, caplog: Any
+) -> None:
+    async with enter(client(seeds, timeout_ms=20_000)) as db:
+        table = db.strong("ledger")
+        await settle(table.delete("rest"))
+        with pytest.raises(type(error)):  # noqa: PT012
+            async with enter(table.batch_writer()) as writer:
+                await settle(writer.put("rest", 1))
+                raise error
+        assert (await settle(table.get("rest"))).found == is_sent
+        assert ("last 1 writes" in caplog.text) != is_sent
+
+
+def load(table: Any, key: str) -> Generator[None, None, None]:
+    with table.batch_writer() as writer:
+        writer.put(key, 1)
+        yield
+
+
+@pytest.mark.parametrize("client", [connect, Client])
+async def test_closing_a_generator_sends_the_rest(seeds: str, db: Any, client: Any) -> None:
+    async def load_async() -> AsyncGenerator[None, None]:
+        async with other.strong("ledger").batch_writer() as writer:
+            await writer.put(client.__name__, 1, sort_key="async")
+            yield
+
+    async with client(seeds, timeout_ms=20_000) as other:
+        rows = load_async()
+        await anext(rows)
+        await rows.aclose()
+    next(load(db.strong("ledger"), client.__name__))
+    assert read(db.strong("ledger"), client.__name__) == {"": 1, "async": 1}
+
+
+def test_a_generator_that_outlives_its_client_reports_the_rest(seeds: str, caplog: Any) -> None:
+    with sync.connect(seeds, timeout_ms=20_000) as db:
+        rows = load(db.strong("ledger"), "late")
+        next(rows)
+    with pytest.raises(Closed):
+        rows.close()
+    assert "last 1 writes" in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_leaves_the_rest_to_its_parent(db: Any) -> None:
+    parent, status = os.getpid(), 1
+    try:
+        with db.strong("ledger").batch_writer() as writer:
+            writer.put("forked", 1)
+            if (child := os.fork()) == 0:
+                sys.exit(0)
+    except SystemExit:
+        status = 0
+    finally:
+        if os.getpid() != parent:
+            os._exit(status)
+    assert os.waitpid(child, 0)[1] == 0
+    assert read(db.strong("ledger"), "forked") == {"": 1}
