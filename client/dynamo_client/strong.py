@@ -50,6 +50,7 @@ from dynamo_client._requests.batch.fan_out import check_count, check_size, gathe
 from dynamo_client._requests.batch.grouped_puts import join_put_group
 from dynamo_client._requests.batch.operations import BatchOperations
 from dynamo_client._requests.batch.strong_puts import FirstOutcome, RegisterWrite, put_in_batches
+from dynamo_client._requests.batch.ttl_errors import find_ttl_errors, insert_errors, omit_failed
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.callbacks import call_and_await
 from dynamo_client._requests.codec_checks import begin_update
@@ -637,7 +638,9 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         operations, puts, ttls = self._operations, list[RegisterWrite](), list[Ttl]()
         deadline_ms = operations.deadline_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
         items, size = set[tuple[bytes, bytes]](), 0
-        for key, value, if_version, sort_key, ttl in map(_as_write, writes):
+        batch = [*map(_as_write, writes)]
+        errors = find_ttl_errors([write.ttl for write in batch])
+        for key, value, if_version, sort_key, ttl in omit_failed(batch, errors):
             place = operations.place(self._id, key, sort_key)
             payload = encode_value(self.codec, value)
             operations.check(place, payload)
@@ -650,7 +653,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
             puts.append(new_tuple(RegisterWrite, fields))
             ttls.append(ttl)
         try:
-            return await self._put_all(puts, ttls, deadline_ms)
+            return insert_errors(await self._put_all(puts, ttls, deadline_ms), errors)
         finally:
             for item in items if self.name in CACHED_SINCE_S else ():
                 record_write(self.name, *item)

@@ -36,6 +36,7 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_list, as_timeout_ms
 from dynamo_client._requests.batch.deletes import delete_in_parts
 from dynamo_client._requests.batch.fan_out import gather_results
+from dynamo_client._requests.batch.ttl_errors import find_ttl_errors, insert_errors, omit_failed
 from dynamo_client._requests.batch.write import Write, WriteTuple
 from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.expiry import build_unread_error
@@ -632,7 +633,8 @@ class Table(Memoizing, Generic[V, Current]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the
-        batch exceeds 1,000 items or 16 MiB.
+        batch exceeds 1,000 items or 16 MiB. A number or timedelta that is out of range for a TTL
+        fails only its own write.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -644,7 +646,11 @@ class Table(Memoizing, Generic[V, Current]):
             write if isinstance(write, Write) else _as_write(write)
             for write in as_list("writes", writes)
         ]
-        return await self._write_batch(batch, w, self._time_limit(timeout_ms))
+        errors = find_ttl_errors([write.ttl for write in batch])
+        valid = omit_failed(batch, errors)
+        return insert_errors(
+            await self._write_batch(valid, w, self._time_limit(timeout_ms)), errors
+        )
 
     async def batch_delete(
         self,
@@ -732,7 +738,7 @@ class Table(Memoizing, Generic[V, Current]):
     ) -> bytes:
         handle = self._raw_handle
         # Without a context, a delete removes only a last-write-wins value.
-        if context is None or (context == b"" and not self._is_lww):
+        if context is None or (context in (b"", "") and not self._is_lww):
             found = await operations.get(handle, key, sort_key, None, time_limit)
             context = found.context
             if not self._needs_delete(found):
@@ -945,11 +951,13 @@ class InternalTable(Table):
 
 def parse_watch_cursor(cursor: object, existing: bool) -> bytes | None:
     """Return the cursor, or None for an empty one. Raises InvalidRequest."""
-    if cursor is not None and not isinstance(cursor, bytes):
+    if cursor in (None, b"", ""):
+        return None
+    if not isinstance(cursor, bytes):
         raise InvalidRequest(f"cursor must be bytes, not {type(cursor).__name__}")
-    if cursor and existing:
+    if existing:
         raise InvalidRequest("pass cursor or existing=True, not both")
-    return cursor or None
+    return cursor
 
 
 def as_key_pairs(keys: Iterable[Key | tuple[Key, Key]]) -> list[tuple[Key, Key]]:

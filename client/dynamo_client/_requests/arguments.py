@@ -20,6 +20,8 @@ def as_context(value: object) -> bytes | None:
         return value
     if isinstance(value, bytes):
         return as_context(to_builtin(value))
+    if isinstance(value, str) and not value:
+        return b""
     raise InvalidContext(f"a context must be bytes, not {type(value).__name__}")
 
 

@@ -627,7 +627,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises InvalidRequest, and writes nothing, if a write is invalid or repeats an item, or the
-        batch exceeds 1,000 items or 16 MiB.
+        batch exceeds 1,000 items or 16 MiB. A number or timedelta that is out of range for a TTL
+        fails only its own write.
         """
         connection, table = self._binding.resolve()
         return connection.run(

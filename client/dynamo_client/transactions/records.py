@@ -39,7 +39,7 @@ class Cursors:
 
     def parse(self, after: object, conversion: Conversion = IDENTITY) -> Record | None:
         """Return the stored record that `after=` names, with valid keys. Raises InvalidRequest."""
-        if after in (None, b""):
+        if after in (None, b"", ""):
             return None
         if isinstance(after, Record):
             keys = parse_keys(after.key, after.sort_key)

@@ -622,7 +622,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         if len(fields) == 2:
             return fields[0], fields[1], False, b""
         key, value, expected, sort_key, ttl = Write(*fields)
-        if expected in (None, b"") and ttl is None:
+        if expected in (None, b"", "") and ttl is None:
             return key, value, False, sort_key
         if_absent = is_integer(expected) and expected == 0
         name = "context" if isinstance(expected, bytes) else "if_version"

@@ -46,15 +46,20 @@ def test_an_empty_token_is_no_token(db: sync.Database) -> None:
     assert seats.get("paid") == 3
 
 
+@pytest.mark.parametrize("empty", [b"", ""], ids=repr)
 @pytest.mark.parametrize("name", NAMES)
-def test_an_empty_cursor_context_or_index_is_omitted(db: sync.Database, name: str) -> None:
+def test_an_empty_cursor_context_or_index_is_omitted(db: Any, name: str, empty: Any) -> None:
     table = open_table(db, name)
-    table.put("empty", 1)
-    assert [each.value for each in table.query("empty", after=b"")] == [1]
-    assert b"empty" in [each.key for each in table.scan(after=b"", index="")]
-    assert any(change.key == b"empty" for change in table.watch(b"", existing=True))
-    table.delete("empty", context=b"")
+    table.put("empty", 1, context=empty)
+    assert [each.value for each in table.query("empty", after=empty)] == [1]
+    assert b"empty" in [each.key for each in table.scan(after=empty, index="")]
+    assert any(change.key == b"empty" for change in table.watch(empty, existing=True))
+    table.delete("empty", context=empty)
     assert "empty" not in table
+    if name != "ledger":  # its third field is a version
+        table.batch_put([("empty", 1, empty)])
+        assert "empty" in table
+        table.delete("empty")
     with pytest.raises(InvalidRequest, match="needs a name"):
         table.group("", db.strong("ledger"))
 
@@ -89,12 +94,16 @@ def test_get_and_touch_reports_an_impossible_key_as_missing(db: sync.Database, n
 
 
 @pytest.mark.parametrize("cookie", [*IMPOSSIBLE_KEYS, "Zoë"], ids=lambda key: ascii(key)[:9])
-def test_the_session_recipe_survives_any_cookie(seeds: str, cookie: Any, capsys: Any) -> None:
+def test_the_session_recipe_survives_any_cookie(seeds: str, cookie: Any) -> None:
     page = (Path(__file__).parents[4] / "docs/guide/modelling.md").read_text("utf-8")
-    (recipe,) = [code for code in re.findall(r"(?s)```python(.*?)```", page) if "log in" in code]
-    recipe = recipe.replace("127.0.0.1:7400", seeds).replace("# log in\n", "; token = cookie\n")
-    exec(recipe, {"cookie": cookie})
-    assert capsys.readouterr().out == "please log in\n"
+    (recipe,) = [code for code in re.findall(r"(?s)```python(.*?)```", page) if "log_in" in code]
+    names: dict[str, Any] = {}
+    exec(recipe.replace("127.0.0.1:7400", seeds), names)
+    with names["db"]:
+        for cookies in {"session": cookie}, {}, names["cookies"]:
+            assert names["find_user"](cookies) is None
+            names["log_out"](cookies)
+        assert names["find_user"](names["log_in"]("erin")) == "erin"
 
 
 @pytest.fixture
@@ -175,6 +184,22 @@ def test_a_huge_wait_is_endless(db: sync.Database) -> None:
 def test_a_negative_timedelta_is_named(db: sync.Database) -> None:
     with pytest.raises(InvalidRequest, match=r"-60\.0 seconds"):
         db.table("session").put("k", 1, ttl=timedelta(minutes=-1))
+
+
+@pytest.mark.parametrize("name", ["cart", "session", "ledger"])
+def test_a_ttl_out_of_range_fails_only_its_own_write(db: sync.Database, name: str) -> None:
+    table = open_table(db, name)
+    ttls = [timedelta(seconds=0.5), timedelta(hours=1), -3.0, timedelta.max, None, 60, 0]
+    results = table.batch_put([(f"ends {at}", at, None, b"", ttl) for at, ttl in enumerate(ttls)])
+    assert [at for at, each in enumerate(results) if isinstance(each, InvalidRequest)] == [
+        0,
+        2,
+        3,
+        6,
+    ]
+    assert [at for at in range(len(ttls)) if f"ends {at}" in table] == [1, 4, 5]
+    (error,) = table.batch_put([("ends 0", 0, None, b"", 0.5)])
+    assert isinstance(error, InvalidRequest)
 
 
 def test_a_table_records_a_codec_object(db: sync.Database) -> None:
