@@ -22,6 +22,7 @@ from contextlib import suppress
 from math import inf
 from types import TracebackType
 from typing import Any, Protocol, Self
+from weakref import WeakSet
 
 from dynamo.errors import (
     CannotDecode,
@@ -42,6 +43,7 @@ from dynamo_client._cluster.connections import JITTER
 from dynamo_client._cluster.system_clocks import read_suspended_s, read_wall_offset_ms
 from dynamo_client._requests.arguments import as_flag
 from dynamo_client._requests.contention.contender import Contender
+from dynamo_client._requests.lock_wait import DefaultWaitMs
 from dynamo_client._requests.ttl import KEEP, Ttl, parse_ttl_ms
 from dynamo_client._runtime.delayed_start import DELAY_MS, DelayedStarts, open_delayed_starts
 from dynamo_client._runtime.exit_guard import guard_exit, watch_block
@@ -107,6 +109,9 @@ class LockTable(Protocol):
     def _contend(self, key: Key, sort_key: Key) -> Contender:
         """Begin a call that may have to queue for an item."""
 
+    def _is_closed(self) -> bool:
+        """Return whether the connection was closed. It is safe in any thread."""
+
     async def _resolve_latest_write(self) -> int:
         """Return the version that this object's latest write made, or 0."""
 
@@ -134,6 +139,11 @@ class Lock:
         """What is left of the lease when a renewal is due."""
         self._is_claiming = self._is_claimed = False
         """Whether `acquire` is running; whether it has taken the lock, until that is released."""
+        self._claimant: object = None
+        """The task or thread whose `acquire` was the latest to begin."""
+        self._refused: WeakSet[Any] = WeakSet()
+        """Tasks or threads whose latest `acquire` found this object in use by another one. They
+        must not release the lock, as a `finally` clause would. Any other may, for a handover."""
         self._reset()
 
     def _reset(self) -> None:
@@ -169,7 +179,7 @@ class Lock:
         """Whether the lease is still valid. This makes no request; a lost lease stays lost."""
         if self._may_renew() and self._left_ms() <= self._measure_step_ms():
             self._loss = _STEPPED
-        return self._loss is None
+        return self._loss is None and not self._table._is_closed()
 
     def check(self) -> None:
         """Raise LeaseLost unless the lock is held."""
@@ -177,17 +187,28 @@ class Lock:
             raise self._build_loss()
 
     async def acquire(self, blocking: bool = True, *, wait_ms: float | None = None) -> bool:
-        """Take the lock until `release`. Return False if another holder kept it for the wait.
+        """Wait for the lock, and hold it until `release`.
 
-        A lost lease cancels nothing: call `check`. Raises Unavailable.
+        A lost lease cancels nothing: call `check`.
 
-        `blocking`: False to try only once.
-        `wait_ms`: how long to wait; by default the lock's `wait_ms`.
+        `blocking`: False to try only once, and return whether that succeeded.
+        `wait_ms`: how long to wait before returning False; by default the `wait_ms` that you passed
+          to `lock`. Without either, the call returns only with the lock.
+
+        Raises Unavailable if the wait ends in an outage, or an outage lasts 60 s of an endless one.
         """
-        return await self._claim(blocking, wait_ms, bool)
+        return await self._claim(asyncio.current_task(), blocking, wait_ms, bool)
 
     async def release(self) -> None:
         """Free a lock that `acquire` took. Raises LeaseLost if the lease had ended before."""
+        await self._unclaim(asyncio.current_task())
+
+    async def _unclaim(self, caller: object) -> None:
+        if caller in self._refused:
+            raise InvalidRequest(
+                f"this caller's acquire of the lock {self._key!r} failed, so it cannot release it; "
+                "call `lock` for each holder"
+            )
         if not self._is_claimed:
             raise InvalidRequest(f"the lock {self._key!r} was not taken with this object's acquire")
         try:
@@ -234,6 +255,7 @@ class Lock:
 
     async def _claim(
         self,
+        caller: object,
         blocking: bool,
         wait_ms: float | None,
         has_ended: Callable[[], bool],
@@ -243,11 +265,15 @@ class Lock:
             raise InvalidRequest("pass blocking=False or wait_ms, not both")
         wait_ms = _parse_wait_ms(self._wait_ms if wait_ms is None else wait_ms) if blocking else 0
         if self._is_in_use():
+            if caller is not None and caller is not self._claimant:
+                self._refused.add(caller)
             raise InvalidRequest(
                 f"this object holds or awaits the lock {self._key!r}; call `lock` for each holder"
             )
         try:
             self._is_claiming = True
+            self._claimant = caller
+            self._refused.discard(caller)
             await self._end_tasks()
             self._reset()
             await self._acquire(has_ended, is_blocking, wait_ms)
@@ -281,7 +307,9 @@ class Lock:
         self._contender = self._table._contend(self._key, self._sort_key)
         try:
             await self._wait_and_take(
-                self._contender, self._wait_ms if wait_ms is None else wait_ms
+                self._contender,
+                self._wait_ms if wait_ms is None else wait_ms,
+                is_endless=isinstance(wait_ms, DefaultWaitMs),
             )
         except (DynamoError, asyncio.CancelledError):
             await self._undo()
@@ -300,20 +328,29 @@ class Lock:
         elif self._loss is None:
             self._renewer = asyncio.create_task(self._keep_renewing(), name="dynamo-lock")
 
-    async def _wait_and_take(self, contender: Contender, wait_ms: float) -> None:
-        """Only the first waiter in the queue polls. Without a queue, all do."""
+    async def _wait_and_take(
+        self, contender: Contender, wait_ms: float, *, is_endless: bool
+    ) -> None:
+        """Only the first waiter in the queue polls. Without a queue, all do.
+
+        An endless wait keeps its place in the queue, and `wait_ms` limits only an outage.
+        """
         is_contended, polling_since_ms = False, self._now_ms()
         deadline_ms, backoff = polling_since_ms + wait_ms, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
+        if is_endless:
+            deadline_ms = inf
         if contender.should_queue:
-            await contender.wait_for_turn(wait_ms)
+            await contender.wait_for_turn(inf if is_endless else wait_ms)
             polling_since_ms = self._now_ms()
         while True:
             try:
                 return await self._attempt(is_contended)
             except (LockHeld, Unavailable) as error:
+                is_held = isinstance(error, LockHeld)
+                if is_endless:
+                    deadline_ms = inf if is_held else min(deadline_ms, self._now_ms() + wait_ms)
                 if (left_ms := deadline_ms - self._now_ms()) <= 0:
                     raise
-                is_held = isinstance(error, LockHeld)
             if is_held:
                 is_contended = True
                 contender.note_conflict()
@@ -500,7 +537,7 @@ class Lock:
         self._loss = self._loss or reason
 
     def _build_loss(self) -> LeaseLost:
-        return LeaseLost(f"the lock {self._key!r} is not held: {self._loss}")
+        return LeaseLost(f"the lock {self._key!r} is not held: {self._loss or _CLOSED}")
 
     def _decode_holder(self, payload: bytes | None) -> Any:
         try:

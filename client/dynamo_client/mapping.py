@@ -16,6 +16,7 @@ from dynamo.messages.strong import Expire
 from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
@@ -223,13 +224,19 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
         await self.delete_many(keys)
 
     def lock(
-        self, key: str, *, ttl: Duration = "30s", wait_ms: float = 60_000, holder: V | None = None
+        self,
+        key: str,
+        *,
+        ttl: Duration = "30s",
+        wait_ms: float = LOCK_WAIT_MS,
+        holder: V | None = None,
     ) -> LazyLock:
         """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
 
         `key`: the key that serves as the lock. It is in the mapping while the lock is held.
         `ttl`: how long a crashed holder keeps the lock; at least 1 s.
-        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `wait_ms`: how long to wait for the lock; 0 tries once. By default, entering waits for 60 s,
+          and `acquire` waits until it has the lock.
         `holder`: the key's value, which tells others who holds the lock; by default `HOST:PID`.
         """
         check_key(key)

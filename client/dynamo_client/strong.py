@@ -69,6 +69,7 @@ from dynamo_client._requests.increments import (
     choose_encoding,
     parse_increment,
 )
+from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.put_retries import write_error
 from dynamo_client._requests.receipted import send_receipted
@@ -812,7 +813,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         key: Key,
         *,
         ttl: Duration = "30s",
-        wait_ms: float = 60_000,
+        wait_ms: float = LOCK_WAIT_MS,
         holder: V | None = None,
         sort_key: Key = b"",
     ) -> "lazy.Lock":
@@ -822,7 +823,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
 
         `key`: the partition key of the item that serves as the lock.
         `ttl`: how long a crashed holder keeps the lock; at least 1 s.
-        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `wait_ms`: how long to wait for the lock; 0 tries once. By default, entering waits for 60 s,
+          and `acquire` waits until it has the lock.
         `holder`: the item's value, which tells others who holds the lock; by default `HOST:PID`.
         `sort_key`: selects one of the items that share the key; empty by default.
 
@@ -1011,6 +1013,9 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                 STRONG_PUT, place, body, deadline_ms, is_write=True, trailer=trailer, first=first
             )
         return last
+
+    def _is_closed(self) -> bool:
+        return self._operations.router.calls.failure is not None
 
     def _contend(self, key: Key, sort_key: Key) -> Contender:
         return Contender(self._operations.contention, (self.name, as_key(key), as_key(sort_key)))

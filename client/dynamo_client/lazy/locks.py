@@ -31,7 +31,7 @@ class LazyLock(AsyncContextDecorator):
         self._require_lock().check()
 
     async def acquire(self, blocking: bool = True, *, wait_ms: float | None = None) -> bool:
-        """Take the lock until `release`, and return whether that succeeded."""
+        """Wait for the lock and hold it until `release`, like `Lock.acquire`."""
         return await (await self._resolve()).acquire(blocking, wait_ms=wait_ms)
 
     async def release(self) -> None:
@@ -60,7 +60,10 @@ class LazyLock(AsyncContextDecorator):
     async def _resolve(self) -> Lock:
         """Build a lock for each acquisition, because the connection may have changed."""
         built = await self._build()
-        if self._lock is None or not self._lock._is_in_use():
+        if self._lock is None:
+            self._lock = built
+        elif not self._lock._is_in_use():
+            built._refused = self._lock._refused
             self._lock = built
         return self._lock
 

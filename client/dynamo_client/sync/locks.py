@@ -2,6 +2,7 @@
 
 import os
 from contextlib import suppress
+from threading import current_thread
 from types import TracebackType
 from typing import Self
 
@@ -39,17 +40,21 @@ class Lock:
         self._lock.check()
 
     def acquire(self, blocking: bool = True, *, wait_ms: float | None = None) -> bool:
-        """Take the lock until `release`. Return False if another holder kept it for the wait.
+        """Wait for the lock, and hold it until `release`.
 
-        `blocking`: False to try only once.
-        `wait_ms`: how long to wait; by default the lock's `wait_ms`.
+        `blocking`: False to try only once, and return whether that succeeded.
+        `wait_ms`: how long to wait before returning False; by default the `wait_ms` that you passed
+          to `lock`. Without either, the call returns only with the lock.
 
-        Raises Unavailable.
+        Raises Unavailable if the wait ends in an outage, or an outage lasts 60 s of an endless one.
         """
+        thread = current_thread()
         try:
             # The function keeps the connection open for a lock that is held without a reference.
             return self._caller.call(
-                lambda: self._lock._claim(blocking, wait_ms, lambda: not self, is_blocking=True)
+                lambda: self._lock._claim(
+                    thread, blocking, wait_ms, lambda: not self, is_blocking=True
+                )
             )
         except DynamoError:
             raise
@@ -59,8 +64,9 @@ class Lock:
 
     def release(self) -> None:
         """Free a lock that `acquire` took. Raises LeaseLost if the lease had ended before."""
+        thread = current_thread()
         try:
-            self._caller.call(self._lock.release)
+            self._caller.call(lambda: self._lock._unclaim(thread))
         except DynamoError:
             raise
         except BaseException:

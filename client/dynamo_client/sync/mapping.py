@@ -18,6 +18,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.messages.strong import Expire
 from dynamo_client import mapping as asynchronous
 from dynamo_client._requests.arguments import as_list
+from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client._runtime.loop_thread import LoopThread
@@ -125,13 +126,19 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
         return _Values(self)
 
     def lock(
-        self, key: str, *, ttl: Duration = "30s", wait_ms: float = 60_000, holder: V | None = None
+        self,
+        key: str,
+        *,
+        ttl: Duration = "30s",
+        wait_ms: float = LOCK_WAIT_MS,
+        holder: V | None = None,
     ) -> "lazy.Lock":
         """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
 
         `key`: the key that serves as the lock. It is in the mapping while the lock is held.
         `ttl`: how long a crashed holder keeps the lock; at least 1 s.
-        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `wait_ms`: how long to wait for the lock; 0 tries once. By default, entering waits for 60 s,
+          and `acquire` waits until it has the lock.
         `holder`: the key's value, which tells others who holds the lock; by default `HOST:PID`.
         """
         from dynamo_client.sync.locks import Lock

@@ -11,6 +11,7 @@ from dynamo_client import strong
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import WriteTuple
 from dynamo_client._requests.callbacks import require_blocking
+from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection
 from dynamo_client.codecs import Codec
@@ -562,7 +563,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         key: Key,
         *,
         ttl: Duration = "30s",
-        wait_ms: float = 60000,
+        wait_ms: float = LOCK_WAIT_MS,
         holder: V | None = None,
         sort_key: Key = b"",
     ) -> "lazy.Lock":
@@ -572,7 +573,8 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
 
         `key`: the partition key of the item that serves as the lock.
         `ttl`: how long a crashed holder keeps the lock; at least 1 s.
-        `wait_ms`: how long entering waits for the lock; 0 tries once.
+        `wait_ms`: how long to wait for the lock; 0 tries once. By default, entering waits for 60 s,
+          and `acquire` waits until it has the lock.
         `holder`: the item's value, which tells others who holds the lock; by default `HOST:PID`.
         `sort_key`: selects one of the items that share the key; empty by default.
 

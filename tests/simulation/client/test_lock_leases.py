@@ -337,3 +337,42 @@ def test_holders_never_overlap_under_random_faults(seed: int) -> None:
     Simulation(seed, SHAPE._replace(tracks=1, kinds=kinds)).run(scenario)
     tokens = [lock.token for lock in held]
     assert (overlaps, tokens) == ([], sorted(set(tokens)))
+
+
+@simulated
+async def test_a_bare_acquire_returns_only_with_the_lock(sim: Simulation, db: Database) -> None:
+    holder = Holder(sim)
+    await holder.wait_for_lock()
+    table = db.strong("locks")
+    first = table.lock("k")
+    second = table.lock("k")
+    waiters = []
+    for lock in first, second:
+        waiters.append(asyncio.create_task(lock.acquire()))
+        await sim.passing(500)
+    with cut_off(sim, CLIENT):  # an outage that ends does not count towards a later one
+        await sim.passing(3000)
+    assert await table.lock("k", wait_ms=60_000).acquire() is False
+    with cut_off(sim, CLIENT):
+        await sim.passing(3000)
+    assert not any(waiter.done() for waiter in waiters)
+    holder.finish.set()
+    await holder.task
+    for waiter in asyncio.as_completed(waiters):
+        assert await waiter is True
+        (lock,) = [each for each in (first, second) if each.is_held]
+        await lock.release()
+
+
+@simulated
+async def test_a_bare_acquire_raises_in_a_long_outage(sim: Simulation, db: Database) -> None:
+    holder = Holder(sim)
+    await holder.wait_for_lock()
+    waiters = [asyncio.create_task(db.strong("locks").lock("k").acquire()) for _ in range(2)]
+    await sim.passing(1000)
+    with cut_off(sim, CLIENT):
+        for waiter in waiters:
+            with pytest.raises(Unavailable):
+                await asyncio.wait_for(waiter, 90)
+    holder.finish.set()
+    await holder.task

@@ -4,8 +4,11 @@ import asyncio
 import os
 import pickle
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from datetime import timedelta
+from inspect import signature
 from typing import Any
 
 import pytest
@@ -18,6 +21,7 @@ from dynamo_client import (
     RAW,
     CannotEncode,
     Client,
+    Closed,
     InvalidRequest,
     LeaseLost,
     LockHeld,
@@ -25,6 +29,7 @@ from dynamo_client import (
     sync,
     typed,
 )
+from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 
 
 @pytest.fixture(scope="module")
@@ -193,3 +198,96 @@ async def test_a_lock_that_is_acquired_again_is_renewed(seeds: str) -> None:
         await lock.release()
         assert await waiter
         await rival.release()
+
+
+CLIENTS = [connect, Client, sync.connect, sync.Client]
+
+
+@asynccontextmanager
+async def start_worker(client: Any) -> AsyncIterator[Any]:
+    """Yield a function that makes each call in the same other task or thread."""
+    if client in (sync.connect, sync.Client):
+        with ThreadPoolExecutor(1) as pool:
+            yield lambda call: asyncio.wrap_future(pool.submit(call))
+        return
+    calls: asyncio.Queue[Any] = asyncio.Queue()
+
+    async def serve() -> None:
+        while True:
+            call, result = await calls.get()
+            try:
+                result.set_result(await call())
+            except InvalidRequest as error:
+                result.set_exception(error)
+
+    def submit(call: Any) -> asyncio.Future[Any]:
+        result: asyncio.Future[Any] = asyncio.Future()
+        calls.put_nowait((call, result))
+        return result
+
+    task = asyncio.create_task(serve())
+    try:
+        yield submit
+    finally:
+        task.cancel()
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_a_refused_caller_cannot_release_a_shared_object(seeds: str, client: Any) -> None:
+    async with enter(client(seeds, timeout_ms=20_000)) as db, start_worker(client) as other:
+        lock = db.strong("ledger").lock("shared")
+        await settle(lock.acquire())
+        with pytest.raises(InvalidRequest, match="for each holder"):
+            await other(lock.acquire)
+        for _ in range(2):  # nor a later acquisition
+            with pytest.raises(InvalidRequest, match="cannot release"):
+                await other(lock.release)
+            assert lock.is_held
+            await settle(lock.release())
+            await settle(lock.acquire())
+        await settle(lock.release())
+        assert await other(lock.acquire)
+        await other(lock.release)
+        assert not await settle(lock.locked())
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_a_lock_can_be_handed_over(seeds: str, client: Any) -> None:
+    async with enter(client(seeds, timeout_ms=20_000)) as db, start_worker(client) as other:
+        lock = db.strong("ledger").lock("handed")
+        await other(lock.acquire)
+        await settle(lock.release())
+        await settle(lock.acquire())
+        await other(lock.release)
+        assert not await settle(lock.locked())
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("opener", ["strong", "mapping"])
+async def test_only_a_chosen_wait_ends_without_the_lock(
+    seeds: str, client: Any, opener: str
+) -> None:
+    """`test_lock_leases.py` lets the default wait pass, in virtual time."""
+    async with enter(client(seeds, timeout_ms=20_000)) as db:
+        table = getattr(db, opener)("ledger")
+        assert signature(table.lock).parameters["wait_ms"].default is LOCK_WAIT_MS
+        async with enter(table.lock("chosen")):
+            assert await settle(table.lock("chosen", wait_ms=20).acquire()) is False
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_closing_the_client_ends_a_hold_and_a_wait(seeds: str, db: Any, client: Any) -> None:
+    async with start_worker(client) as other:
+        async with enter(client(seeds, timeout_ms=20_000)) as closing:
+            table = closing.strong("ledger")
+            lock = table.lock("closing")
+            await settle(lock.acquire())
+            waiter = other(table.lock("closing").acquire)
+            assert (await asyncio.wait([waiter], timeout=0.05))[1]
+        with pytest.raises(Closed):
+            await waiter
+    with pytest.raises(LeaseLost, match="closed"):
+        lock.check()
+    with pytest.raises(Closed):
+        await settle(lock.release())
+    db.strong("ledger").delete("closing", if_version=lock.token)
