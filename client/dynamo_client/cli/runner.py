@@ -21,6 +21,7 @@ from dynamo.wire.tls import Tls
 from dynamo_client._cluster.connections import is_administrative
 from dynamo_client._runtime.shared_store import load_shared_store
 from dynamo_client.cli import output
+from dynamo_client.cli.output_thread import queue_output
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.session import load_token, save_token
 from dynamo_client.database import Database, connect
@@ -66,7 +67,7 @@ def run(
                 if options.session is not None:
                     save_token(options.session, db.token())
 
-    with exit_on_error(context, is_write):
+    with exit_on_error(context, is_write), queue_output():
         result = asyncio.run(connect_and_run())
     finish(context, result)
 

@@ -5,14 +5,16 @@ The partial file of every text format holds JSON Lines, so all of them resume in
 
 import os
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from dynamo.errors import InvalidRequest
 from dynamo.toolkit.inputs.source import RECORD_CHARS_MAX
 from dynamo.toolkit.process.files import open_large_file, sync_file, sync_path
+from dynamo.toolkit.process.tasks import finish_in_thread
 from dynamo_client.transfer.formats import choose_format, convert
 from dynamo_client.transfer.parquet_format import parquet_rows
 from dynamo_client.transfer.rows import Row, format_line, parse_line
@@ -47,6 +49,25 @@ def can_resume(name: str) -> bool:
 def partial_path(name: str) -> Path:
     """Return the path of an export until it is complete."""
     return Path(f"{name}.partial")
+
+
+@asynccontextmanager
+async def export_rows(
+    name: str, *, resume: bool, format_row: Callable[[Row], bytes] = format_line
+) -> AsyncIterator[Callable[[list[Row]], Awaitable[None]]]:
+    """Like `open_export`, but yield a function that appends rows without blocking the loop.
+
+    The scan's requests would expire behind a slow reader or disk. None may outlast the block.
+    """
+
+    def write(rows: list[Row]) -> None:
+        for row in rows:
+            output.write(row)
+
+    with ExitStack() as stack:
+        export = open_export(name, resume=resume, format_row=format_row)
+        output = await finish_in_thread(stack.enter_context, export)
+        yield partial(finish_in_thread, write)
 
 
 @contextmanager

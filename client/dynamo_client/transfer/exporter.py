@@ -16,7 +16,7 @@ from dynamo_client.streams.entries import Entries
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.expiries import read_live_values, read_strong_expiry
-from dynamo_client.transfer.export_files import open_export, recover_last_row
+from dynamo_client.transfer.export_files import export_rows, recover_last_row
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress
 from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.scanning import scan_in_batches
@@ -34,13 +34,13 @@ async def export_file(
         return await export_items(db, model, file, resume, progress)
     reader = _TableReader(db, table)
     entries = reader.scan(after=recover_last_row(file) if resume else None)
-    with open_export(file, resume=resume) as output:
+    async with export_rows(file, resume=resume) as write:
         try:
             async with scan_in_batches(entries, entries.more) as batches:
                 async for batch in batches:
-                    for row in await reader.build_rows(batch):
-                        output.write(row)
-                        progress.add()
+                    rows = await reader.build_rows(batch)
+                    await write(rows)
+                    progress.add(len(rows))
         finally:
             if reader.unknown_expiries:
                 warn(

@@ -5,7 +5,7 @@ are never written concurrently, so the last one wins.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
 from itertools import islice
 
@@ -36,11 +36,11 @@ async def import_file(
     options: ImportOptions,
     progress: Progress,
     report: ImportReport | None = None,
-    preview: Callable[[str], None] | None = None,
+    preview: Callable[[list[str]], Awaitable[None]] | None = None,
 ) -> int:
     """Import a file and return the number of rows, not counting expired ones.
 
-    A dry run passes each row to `preview` as JSON. Raises DynamoError; `report` has what was done.
+    A dry run passes the rows to `preview` as JSON. Raises DynamoError; `report` has what was done.
     """
     report = report or ImportReport()
     refuse_direct_write(table, db.view().by_name)
@@ -61,8 +61,7 @@ async def import_file(
             await writer.write(chunk)
             report.is_writing = False
         elif (live := writer.drop_expired(chunk)) and preview:
-            for row in live:
-                preview(format_row(row).decode().removesuffix("\n"))
+            await preview([format_row(row).decode().removesuffix("\n") for row in live])
         report.position, report.invalid = reader.position, reader.invalid
         report.is_at_bad_row = reader.is_at_bad_row
         progress.add(len(chunk))

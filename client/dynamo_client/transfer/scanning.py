@@ -1,6 +1,5 @@
 """Take a scan's items in batches, while the nodes read the next pages."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Protocol, TypeVar
@@ -38,7 +37,6 @@ async def scan_in_batches(
     async def split(pages: AsyncIterator[list[T_co]]) -> AsyncIterator[list[T_co]]:
         async for page in pages:
             for first in range(0, len(page), CONCURRENT_ROWS):
-                await asyncio.sleep(0)  # The caller may never wait, and requests must go out.
                 yield page[first : first + CONCURRENT_ROWS]
 
     async with read_ahead(read_pages(), PAGES_AHEAD) as pages:

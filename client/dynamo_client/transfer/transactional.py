@@ -13,6 +13,7 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.inputs.errors import warn
 from dynamo.toolkit.inputs.json_files import parse_json
 from dynamo.toolkit.process.files import write_atomically
+from dynamo.toolkit.process.tasks import finish_in_thread
 from dynamo.transactions.dynamodb.stored_items import Checked, MalformedItem
 from dynamo.transactions.expiry import check_expiry
 from dynamo.transactions.table_model import DynamoDBModel, TableModel
@@ -20,7 +21,7 @@ from dynamo.transactions.values import KEEP, Record
 from dynamo_client.database import Database
 from dynamo_client.transfer.export_files import (
     can_resume,
-    open_export,
+    export_rows,
     partial_path,
     recover_last_line,
     translate_os_errors,
@@ -48,20 +49,23 @@ async def export_items(
     records = db.transactions.table(model.info).scan(after=after)
     await retry_transient(records.more)  # a refusal must not leave a partial file
     is_order_saved, malformed = after is not None or not can_resume(file), 0
-    with open_export(file, resume=resume, format_row=formatter) as output:
-        async with scan_in_batches(records, partial(retry_transient, records.more)) as batches:
-            async for batch in batches:
-                if not is_order_saved:
-                    write_atomically(_order_path(file), str(batch[0].order))
-                    is_order_saved = True
-                for record in batch:
-                    try:
-                        output.write(_build_row(model, record))
-                    except MalformedItem as error:
-                        if (malformed := malformed + 1) <= MALFORMED_SHOWN:
-                            warn(file, error.message)
-                    else:
-                        progress.add()
+    async with (
+        export_rows(file, resume=resume, format_row=formatter) as write,
+        scan_in_batches(records, partial(retry_transient, records.more)) as batches,
+    ):
+        async for batch in batches:
+            if not is_order_saved:
+                await finish_in_thread(write_atomically, _order_path(file), str(batch[0].order))
+                is_order_saved = True
+            rows = []
+            for record in batch:
+                try:
+                    rows.append(_build_row(model, record))
+                except MalformedItem as error:
+                    if (malformed := malformed + 1) <= MALFORMED_SHOWN:
+                        warn(file, error.message)
+            await write(rows)
+            progress.add(len(rows))
     if malformed:
         warn(file, f"malformed items left out: {malformed:,}; `dynamo scan` shows them")
     if can_resume(file):

@@ -1,6 +1,11 @@
-"""Stops asyncio tasks."""
+"""Cancellation of asyncio tasks, and of calls in threads."""
 
 import asyncio
+from collections.abc import Callable
+from typing import TypeVar, TypeVarTuple
+
+Arguments = TypeVarTuple("Arguments")
+T = TypeVar("T")
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object]) -> None:
@@ -9,3 +14,16 @@ async def cancel_and_wait(*tasks: asyncio.Task[object]) -> None:
         task.cancel()
     if tasks:
         await asyncio.wait(tasks)
+
+
+async def finish_in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Like `asyncio.to_thread`, but a cancellation takes effect only once the call has ended.
+
+    The caller can then close the file that the function was writing.
+    """
+    call = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+    try:
+        return await asyncio.shield(call)
+    except asyncio.CancelledError:
+        await asyncio.wait([call])
+        raise

@@ -21,6 +21,13 @@ CONNECTIONS: tuple[Bound, ...] = (
         "unit/dynamo_node/test_worker_settings.py::test_the_number_of_workers_is_bounded",
     ),
     Bound(
+        "output of a `dynamo` command that its reader has not taken",
+        ("dynamo_client.cli.output_thread:QUEUED_WRITES_MAX",),
+        "the command waits for the reader",
+        "",
+        "integration/cli/test_slow_readers.py::test_a_full_queue_waits_for_the_reader",
+    ),
+    Bound(
         "send buffer of a link",
         (f"{_NODE}.link_bytes_max", f"{_WIRE}.outgoing_bytes_max"),
         "the link is closed; a slow peer counts as failed, and a client reconnects",

@@ -17,7 +17,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import reduce
 from typing import NamedTuple
@@ -52,6 +52,8 @@ from dynamo.operations.scheduler import ASYNCIO
 from dynamo.repair.handoff.hints import hint_key
 from dynamo.strong.gc.floors import FLOORS_ROW, decode_floors, merge_floors
 from dynamo.toolkit.inputs.errors import warn
+from dynamo.toolkit.process.files import BUFFER_BYTES
+from dynamo.toolkit.process.tasks import finish_in_thread
 from dynamo_client._cluster.statuses import Statuses, fetch_statuses
 from dynamo_client._cluster.view import View
 from dynamo_client.backups.regions.plan import ALL, Planner, RegionFilter
@@ -65,6 +67,7 @@ from dynamo_client.backups.snapshots.coverage import EXPOSED, MAY_HAVE_DELETED, 
 from dynamo_client.backups.snapshots.manifest import (
     VERSION_FLOOR,
     Manifest,
+    RecordWriter,
     new_snapshot,
 )
 from dynamo_client.backups.snapshots.merger import Merger
@@ -80,6 +83,8 @@ KEEPALIVE_S = 15.0
 """How often each node is told that its view is still needed: a quarter of the nodes' patience."""
 EPOCH_PAUSES_S = (0.1, 0.5, 2.0)
 """Before each further attempt to pin all nodes at one epoch; any table change starts a new one."""
+
+_Record = tuple[ItemKey, bytes]
 
 _FIRST, _BEFORE_ALL_ITEMS = ItemKey(b""), ItemKey(b"\x00")
 _FLOORS = item_of_register(FLOORS_ROW)
@@ -271,13 +276,34 @@ async def take_snapshot(
         progress.count = 0
         async with read_snapshot(db, from_regions) as (manifest, records):
             users = await export_users(db, manifest.writers, name, keyring is not None)
-            with new_snapshot(name, manifest, keyring, users) as writer:
-                async for key, record in records:
-                    writer.write(key, record)
-                    progress.add()
+            with ExitStack() as stack:
+                directory = new_snapshot(name, manifest, keyring, users)
+                writer = await finish_in_thread(stack.enter_context, directory)
+                async for batch in _group_records(records):
+                    await finish_in_thread(_write_records, writer, batch)
+                    progress.add(len(batch))
         return writer.complete_manifest(manifest)
 
     return await repeat_after_restarts(db, attempt)
+
+
+async def _group_records(records: AsyncIterator[_Record]) -> AsyncIterator[list[_Record]]:
+    batch: list[_Record] = []
+    size = 0
+    async for key, record in records:
+        batch.append((key, record))
+        size += len(key) + len(record)
+        if size >= BUFFER_BYTES:
+            yield batch
+            batch = []
+            size = 0
+    yield batch
+
+
+def _write_records(writer: RecordWriter, records: list[_Record]) -> None:
+    """On the event loop, a slow disk would stop the keepalives, and the nodes end their views."""
+    for key, record in records:
+        writer.write(key, record)
 
 
 @asynccontextmanager

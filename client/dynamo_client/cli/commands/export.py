@@ -8,6 +8,7 @@ from dynamo.errors import InvalidRequest
 from dynamo_client.cli.application import app
 from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import DONE, print_text
+from dynamo_client.cli.output_thread import drain_output
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, progress_reporter, run
@@ -115,7 +116,7 @@ def import_(
             db.view().table(table)
         progress = Progress(progress_reporter(context), "items")
         report = ImportReport(position=skip)
-        preview = None if context.obj.json else lambda line: print_text([line], ())
+        preview = None if context.obj.json else _print_rows
         try:
             items = await import_file(db, table, file, options, progress, report, preview)
         except BaseException as error:
@@ -132,6 +133,11 @@ def import_(
         return _summarize(summary, False)
 
     run(context, action)
+
+
+async def _print_rows(lines: list[str]) -> None:
+    print_text(["\n".join(lines)])
+    await drain_output()
 
 
 def _describe_stop(report: ImportReport) -> tuple[str, ...]:

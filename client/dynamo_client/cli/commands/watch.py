@@ -1,7 +1,8 @@
 """`dynamo watch` and `dynamo groups`."""
 
 import json
-from itertools import count
+from collections.abc import Callable
+from functools import partial
 from typing import Annotated, TypeAlias
 
 import typer
@@ -10,6 +11,7 @@ from dynamo.codecs.json_view import format_value, to_json_types
 from dynamo.errors import InvalidRequest
 from dynamo.security.transactional import QUALIFIER
 from dynamo_client.cli.application import app
+from dynamo_client.cli.change_printer import print_group, print_stream
 from dynamo_client.cli.commands.transactional import watch as logs
 from dynamo_client.cli.output import (
     DELETED,
@@ -18,8 +20,6 @@ from dynamo_client.cli.output import (
     format_context,
     lenient_codec,
     parse_context,
-    print_line,
-    print_text,
 )
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
@@ -87,15 +87,12 @@ def watch(
             else db.table(table, lenient_codec(db, table))
         )
         if group is not None:
-            async with opened.group(group, db.strong(leases), existing=existing) as consumer:
-                await _print_changes(consumer, limit, as_json=context.obj.json)
+            consumer = opened.group(group, db.strong(leases), existing=existing)
+            await print_group(consumer, limit, _choose_format(consumer, as_json=context.obj.json))
             raise typer.Exit(DONE)
         changes = opened.watch(start, existing=existing)
-        try:
-            await _print_changes(changes, limit, as_json=context.obj.json)
-        finally:
-            if changes.cursor not in (None, start) and not context.obj.json:
-                print_text((), (f"continue with: --cursor {format_context(changes.cursor)}",))
+        form = _choose_format(changes, as_json=context.obj.json)
+        await print_stream(changes, limit, form, start=start, shows_cursor=not context.obj.json)
         raise typer.Exit(DONE)
 
     run(context, action)
@@ -121,29 +118,31 @@ def groups(context: typer.Context, table: TableName, leases: Leases = LEASES) ->
     run(context, action)
 
 
-async def _print_changes(changes: ChangeStream, limit: int | None, *, as_json: bool) -> None:
-    for _ in count() if limit is None else range(limit):
-        _print_change(await changes.__anext__(), changes, as_json=as_json)
+def _choose_format(
+    changes: ChangeStream, *, as_json: bool
+) -> Callable[[Change | StrongChange], str]:
+    return partial(_format_json, changes) if as_json else _format_text
 
 
-def _print_change(change: Change | StrongChange, changes: ChangeStream, *, as_json: bool) -> None:
-    if as_json:
-        cursor = None if isinstance(changes, Group) else changes.cursor
-        report = {
-            "key": change.key,
-            "sort_key": change.sort_key,
-            "values": change.values,
-            "version": change.version,
-            **(
-                {"context": format_context(change.context)}
-                if isinstance(change, Change)
-                else {"number": change.number}
-            ),
-            "cursor": cursor and format_context(cursor),
-            "left": changes.left,
-        }
-        print_line(json.dumps(to_json_types(report), ensure_ascii=False), flush=True)
-        return
+def _format_text(change: Change | StrongChange) -> str:
     names = f"{format_value(change.key)}\t{format_value(change.sort_key)}"
-    for value in map(format_value, change.values) if change.values else (DELETED,):
-        print_line(f"{names}\t{value}", flush=True)
+    values = map(format_value, change.values) if change.values else (DELETED,)
+    return "\n".join(f"{names}\t{value}" for value in values)
+
+
+def _format_json(changes: ChangeStream, change: Change | StrongChange) -> str:
+    cursor = None if isinstance(changes, Group) else changes.cursor
+    report = {
+        "key": change.key,
+        "sort_key": change.sort_key,
+        "values": change.values,
+        "version": change.version,
+        **(
+            {"context": format_context(change.context)}
+            if isinstance(change, Change)
+            else {"number": change.number}
+        ),
+        "cursor": cursor and format_context(cursor),
+        "left": changes.left,
+    }
+    return json.dumps(to_json_types(report), ensure_ascii=False)

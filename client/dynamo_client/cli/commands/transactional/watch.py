@@ -2,15 +2,16 @@
 
 import asyncio
 import json
+from collections.abc import Callable
 from functools import partial
-from itertools import count
 from typing import Any
 
 from dynamo.codecs.json_view import format_value, to_json_types
 from dynamo.errors import CursorTooOld, InvalidRequest, UnknownTable
 from dynamo.transactions.table_model import TableModel
+from dynamo_client.cli.change_printer import print_group, print_stream
 from dynamo_client.cli.commands.transactional.ranges import report_keys
-from dynamo_client.cli.output import DELETED, format_context, print_line, print_text
+from dynamo_client.cli.output import DELETED, format_context, print_text
 from dynamo_client.database import Database
 from dynamo_client.streams.group import Group
 from dynamo_client.transactions.changes import (
@@ -19,6 +20,8 @@ from dynamo_client.transactions.changes import (
     TransactionalChanges,
 )
 from dynamo_client.transfer.progress import retry_transient
+
+ChangeStream = TransactionalChanges | Group[TransactionalChange]
 
 
 async def watch(
@@ -35,8 +38,9 @@ async def watch(
     if cursor is None:
         await _wait_until_enabled(db, model)
     changes = db.transactions.table(name).watch(cursor, existing=existing)
+    form = _choose_format(model, changes, as_json=as_json)
     try:
-        await _print_changes(model, changes, limit, as_json=as_json)
+        await print_stream(changes, limit, form, start=cursor, shows_cursor=not as_json)
     except (CursorTooOld, UnknownTable) as error:
         if changes._has_ended:
             print_text((), (f"the stream of {name} has ended",))
@@ -47,9 +51,6 @@ async def watch(
                 f"the stream of {name} does not have the changes after this cursor; "
                 "start again with --existing"
             ) from None
-    finally:
-        if changes.cursor not in (None, cursor) and not as_json:
-            print_text((), (f"continue with: --cursor {format_context(changes.cursor)}",))
 
 
 async def consume(
@@ -62,8 +63,7 @@ async def consume(
 ) -> None:
     """Print the changes that a consumer group assigns to this process."""
     await _wait_until_enabled(db, model)
-    async with group:
-        await _print_changes(model, group, limit, as_json=as_json)
+    await print_group(group, limit, _choose_format(model, group, as_json=as_json))
 
 
 async def _wait_until_enabled(db: Database, model: TableModel) -> None:
@@ -78,18 +78,10 @@ async def _wait_until_enabled(db: Database, model: TableModel) -> None:
         raise InvalidRequest(f"{name} has no stream; run `dynamo table alter {name} --stream`")
 
 
-async def _print_changes(
-    model: TableModel,
-    changes: TransactionalChanges | Group[TransactionalChange],
-    limit: int | None,
-    *,
-    as_json: bool,
-) -> None:
-    for _ in count() if limit is None else range(limit):
-        change = await anext(changes)
-        cursor = None if isinstance(changes, Group) else changes.cursor
-        line = _format_json(model, change, cursor) if as_json else _format_text(model, change)
-        print_line(line, flush=True)
+def _choose_format(
+    model: TableModel, changes: ChangeStream, *, as_json: bool
+) -> Callable[[TransactionalChange], str]:
+    return partial(_format_json, model, changes) if as_json else partial(_format_text, model)
 
 
 def _format_text(model: TableModel, change: TransactionalChange) -> str:
@@ -97,7 +89,8 @@ def _format_text(model: TableModel, change: TransactionalChange) -> str:
     return "\t".join((*model.format_keys(change.key, change.sort_key), value))
 
 
-def _format_json(model: TableModel, change: TransactionalChange, cursor: bytes | None) -> str:
+def _format_json(model: TableModel, changes: ChangeStream, change: TransactionalChange) -> str:
+    cursor = None if isinstance(changes, Group) else changes.cursor
     report: dict[str, Any] = {
         **report_keys(model, change.key, change.sort_key),
         "values": [*map(model.render_item, change.values)],
