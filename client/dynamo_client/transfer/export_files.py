@@ -7,7 +7,6 @@ import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
@@ -60,14 +59,18 @@ async def export_rows(
     The scan's requests would expire behind a slow reader or disk. None may outlast the block.
     """
 
-    def write(rows: list[Row]) -> None:
-        for row in rows:
-            output.write(row)
+    async def write(rows: list[Row]) -> None:
+        await finish_in_thread(_write_rows, output, rows)
 
     with ExitStack() as stack:
         export = open_export(name, resume=resume, format_row=format_row)
         output = await finish_in_thread(stack.enter_context, export)
-        yield partial(finish_in_thread, write)
+        yield write
+
+
+def _write_rows(output: RowWriter, rows: list[Row]) -> None:
+    for row in rows:
+        output.write(row)
 
 
 @contextmanager

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, TypeAlias
+from typing import Annotated, Any, TypeAlias
 
 import typer
 
@@ -87,7 +87,7 @@ def watch(
             else db.table(table, lenient_codec(db, table))
         )
         if group is not None:
-            consumer = opened.group(group, db.strong(leases), existing=existing)
+            consumer: Group[Any] = opened.group(group, db.strong(leases), existing=existing)
             await print_group(consumer, limit, _choose_format(consumer, as_json=context.obj.json))
             raise typer.Exit(DONE)
         changes = opened.watch(start, existing=existing)
@@ -118,9 +118,7 @@ def groups(context: typer.Context, table: TableName, leases: Leases = LEASES) ->
     run(context, action)
 
 
-def _choose_format(
-    changes: ChangeStream, *, as_json: bool
-) -> Callable[[Change | StrongChange], str]:
+def _choose_format(changes: ChangeStream, *, as_json: bool) -> Callable[[Any], str]:
     return partial(_format_json, changes) if as_json else _format_text
 
 
