@@ -16,7 +16,7 @@ The other targets are in tools/make; see docs/internals/testing.md.
 endef
 
 # The last release, for upgrade tests and benchmarks.
-RELEASE ?= c4620ee
+RELEASE ?= b7f8a6c
 # The supported versions, newest first.
 PYTHON_VERSIONS := 3.14 3.13 3.12 3.11
 # Prefer a supported Python, and among those an optimized build. Distributions optimize theirs, and pyenv by

@@ -1,4 +1,4 @@
-"""A shop with an imported catalog, a promotion of each kind, and orders that used them."""
+"""A shop with an imported catalog, a promotion of each kind, orders that used them, and reviews."""
 
 from typing import Any
 
@@ -26,11 +26,21 @@ PROMOTIONS: dict[str, dict[str, Any]] = {
         "ordered_by_benefit": True,
     },
     "TENTH": {"kind": "percentage", "percent": "10", "categories": ["clothes"]},
+    "EUROPE": {
+        "kind": "percentage",
+        "percent": "5",
+        "categories": ["clothes > shirts", "home"],
+        "categories_confirmed": True,
+        "countries": ["EU"],
+    },
     "FIVE": {"kind": "amount", "amount": dollars("5.00"), "max_per_user": 1},
     "PAIR": {"kind": "buy_x_get_y", "buy_quantity": 1, "free_quantity": 1, "product_ids": ["lamp"]},
 }
 ORDERS = {"plain": [], "shipped-free": ["SHIP"], "discounted": ["TENTH", "FIVE", "PAIR"]}
 """The promotion codes by idempotency key."""
+STARS = {"shirt-S": 5, "shirt-M": 2}
+"""The reviews of one variant group."""
+GROUP_REVIEWS = "GET /api/products/shirt-S/reviews?with_variants=true"
 
 
 def import_products(deployment: Deployment, text: str) -> None:
@@ -61,6 +71,8 @@ def write_imported(deployment: Deployment) -> dict[str, str]:
         orders = {key: buy_basket(staff, key, codes) for key, codes in ORDERS.items()}
         for order in orders.values():
             staff.ship(order)
+        for product, stars in STARS.items():
+            staff(f"PUT /api/products/{product}/review", stars=stars, title=product)
     return orders
 
 
@@ -79,4 +91,5 @@ def read_imported(deployment: Deployment, orders: dict[str, str]) -> dict[str, A
         staff.log_in()
         found = {key: staff(f"GET /api/orders/{order}") for key, order in orders.items()}
         found["sales"] = staff("GET /api/admin/sales")
+        found["reviews"] = staff(GROUP_REVIEWS)
         return found | staff("GET /api/admin/promotions") | {"products": read_products(deployment)}

@@ -19,6 +19,7 @@ import forced_sample
 import outage_sample
 import rewound_sample
 import shared_sample
+import shrunk_sample
 from catalog_sample import read_catalog, write_catalog
 from changing_sample import BEFORE, COPYING, FOUNDERS, NEWCOMERS, PARTITIONS, PENDING
 from deployment import Deployment, extract, wait_for_exit, wait_until
@@ -377,6 +378,19 @@ def record_forced(work: Path, output: Path) -> None:
     archive(work, output / "forced.tar.xz", "data", "data.key")
 
 
+def record_shrunk(work: Path, output: Path) -> None:
+    """Archive the three killed nodes that remained after a completed ring change."""
+    with Deployment(work, 4, START_S, PORT) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        with deployment.connect() as db:
+            cursor = shrunk_sample.write_after_cursor(db)
+        shrunk_sample.remove_leaver(deployment)
+        state = {"cursor": cursor, "stopped_s": deployment.now_s()}
+    shutil.rmtree(work / "data" / shrunk_sample.LEAVER)
+    (output / "shrunk-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "shrunk.tar.xz", "data")
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
     for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
@@ -407,6 +421,7 @@ PARTS = {
     "imported": record_imported,
     "changing": record_changing,
     "forced": record_forced,
+    "shrunk": record_shrunk,
     "interface": record_interface,
 }
 

@@ -1,4 +1,4 @@
-"""A catalog that a release imported can be updated, and its promotions and orders are kept."""
+"""A catalog that a release imported can be updated, and the shop's other data is kept."""
 
 import json
 from pathlib import Path
@@ -7,6 +7,7 @@ import pytest
 from deployment import PORTS, Deployment, extract, wait_until
 from imported_sample import (
     CATALOG,
+    GROUP_REVIEWS,
     ORDERS,
     buy_basket,
     import_products,
@@ -32,6 +33,11 @@ vase,Vase,15.00,Draft
 vase is a draft."""
 
 
+def count_uses(staff: RestClient) -> dict[str, int]:
+    promotions = staff("GET /api/admin/promotions")["promotions"]
+    return {each["code"]: each["redemptions"] for each in promotions}
+
+
 def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path: Path) -> None:
     state = json.loads((release / "imported-state.json").read_text())
     released = json.loads((release / "imported.json").read_text())
@@ -42,16 +48,10 @@ def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path
         deployment.start_shop_gateway()
         for promotion in released["promotions"]:  # a release counted only uses with a total cap
             promotion["redemptions"] = sum(promotion["code"] in each for each in ORDERS.values())
-        uses = [each["redemptions"] for each in released["promotions"]]
+        uses = {each["code"]: each["redemptions"] for each in released["promotions"]}
         with RestClient(deployment, "staff") as user:
             user.log_in()
-
-            def list_uses() -> list[int]:
-                return [
-                    each["redemptions"] for each in user("GET /api/admin/promotions")["promotions"]
-                ]
-
-            wait_until(lambda: list_uses() == uses, "earlier uses are counted")
+            wait_until(lambda: count_uses(user) == uses, "earlier uses are counted")
         assert list(find_changes("", released, read_imported(deployment, state["orders"]))) == []
 
         expected = read_products(deployment)
@@ -66,4 +66,11 @@ def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path
         with RestClient(deployment, "staff") as user:
             user.log_in()
             order = user(f"GET /api/orders/{buy_basket(user, 'again', ['SHIP'])}")
+            buy_basket(user, "uncapped", ["TENTH"])
+            uses["SHIP"] += 1
+            uses["TENTH"] += 1
+            wait_until(lambda: count_uses(user) == uses, "new uses are added to the stored ones")
+            if "reviews" in released:
+                user("PUT /api/products/shirt-S/review", stars=4, title="After a wash")
+                assert user(GROUP_REVIEWS)["rating"]["histogram"] == [0, 1, 0, 1, 0]
         assert order["total"] == released["shipped-free"]["total"] != released["plain"]["total"]

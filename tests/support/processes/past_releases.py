@@ -10,6 +10,7 @@ from dynamo.protocol import (
     PROTOCOL_14,
     PROTOCOL_15,
     PROTOCOL_16,
+    PROTOCOL_17,
     PROTOCOL_MIN,
 )
 from dynamo_bench.harness.releases import build_python_command
@@ -24,6 +25,7 @@ RELEASES = {
     "6d57f05": PROTOCOL_14,
     "9956933": PROTOCOL_15,
     "c4620ee": PROTOCOL_16,
+    "b7f8a6c": PROTOCOL_17,
 }
 """The protocol by commit."""
 ROOT = Path(__file__).parents[3]

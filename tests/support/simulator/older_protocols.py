@@ -33,6 +33,7 @@ ADDED_KINDS = {
     14: "500 510-515 520 550-551 560 590 595-597",
     15: "122 591 592",
     16: "600 610 620",
+    17: "630",
 }
 """The kinds of message that each released protocol added."""
 _FIRST_PROTOCOL = {
