@@ -1,4 +1,4 @@
-# From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.9.0.dev0 .
+# From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.10.0.dev0 .
 
 # The fastest version for which lmdb has a wheel. Only amazon.ion has none, and is built below.
 ARG PYTHON_VERSION=3.14
