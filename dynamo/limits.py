@@ -19,6 +19,8 @@ SHIPMENT_LINGER_MS = 20.0
 takes more messages."""
 LARGE_WRITE_BYTES: Final = 4096
 """Smaller writes bypass a node's write window; the limits on operations in flight bound them."""
+MERGEABLE_FACTOR: Final = 10
+"""A put whose caller has a merge function may fill an item to this multiple of `siblings_max`."""
 TICK_MS = 5.0
 """A node's timers fire up to this late. Lowering it causes more wake-ups under load."""
 
@@ -45,8 +47,9 @@ class Limits:
     """Largest value. Raising it lengthens frames and syncs; lowering it rejects larger puts, but
     stored values stay readable."""
     siblings_max: int = 100
-    """Siblings per record before a put must merge them. Raising it makes contended keys costlier to
-    read; lowering it rejects blind writes sooner."""
+    """Siblings per record before a put must merge them. With a merge function it is ten times as
+    many, up to 1,000. Raising it makes contended keys costlier to read; lowering it rejects blind
+    writes sooner."""
     record_bytes_max: int = 8 * MIB
     """Largest record that a put may create, including siblings; replica merges are exempt. Raising
     it needs larger frames; lowering it rejects puts to keys with many siblings."""

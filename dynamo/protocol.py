@@ -114,6 +114,8 @@ V_DIFFERENCE_SCANS: Final = 17  # link: a new owner asks only for what it lacks 
 V_FORCE_VIEWS: Final = 17  # cluster: `force` carries its dry run's view, and may amend a change
 V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports name open streams
 
+V_MERGEABLE_PUTS: Final = 18  # both: a merge function raises the sibling limit
+
 
 @dataclass(slots=True)
 class ProtocolVersions:

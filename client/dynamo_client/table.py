@@ -43,7 +43,6 @@ from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client._requests.handles import REMOVED, RangeSelection, TableHandle, TimeLimit
 from dynamo_client._requests.item_operations import ItemOperations, SessionArgument
 from dynamo_client._requests.operations import Operations
-from dynamo_client._requests.sibling_limit import put_with_room
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms, parse_ttl_ms
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
@@ -102,7 +101,7 @@ class Table(Memoizing, Generic[V, Current]):
         self._has_ttl, self._merge, self._renewal = has_ttl, merge, renewal
         self.name, self.codec, self._documents = name, codec, documents
         self._operations, self._is_lww = operations, is_lww
-        self._handle = TableHandle(id, codec, strict)
+        self._handle = TableHandle(id, codec, strict, has_merge=merge is not None)
         is_embedded = not documents and getattr(operations, "local_reads", None) is not None
         self._cached, self._has_local_gets = cached, is_embedded or cached is not None
         self._default_time_limit = TimeLimit(timeout_ms)
@@ -206,16 +205,7 @@ class Table(Memoizing, Generic[V, Current]):
                 time_limit = self._start_deadline(timeout_ms)
                 found = await self._read_expiry(operations, key, sort_key, None, time_limit)
                 handle = handle._replace(ttl=ExpiresAt(found._expiry_ms) if found else None)
-        if self._merge is None:
-            return await operations.put(handle, key, sort_key, value, context, w, time_limit)
-        if not time_limit.deadline_ms:
-            time_limit = self._start_deadline(timeout_ms)
-        return await put_with_room(
-            (self._operations, handle.table, repr(key), repr(sort_key)),
-            partial(operations.put, handle, key, sort_key, value, context, w, time_limit),
-            partial(self._store_merge, key, sort_key, w, time_limit),
-            partial(self._operations.left_ms, time_limit.deadline_ms),
-        )
+        return await operations.put(handle, key, sort_key, value, context, w, time_limit)
 
     async def expires_at(
         self,
@@ -862,21 +852,6 @@ class Table(Memoizing, Generic[V, Current]):
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
         expiry_ms = parse_reported_ms(reported[-1]) or self._find_written_expiry_ms(handle.ttl)
         return Item([value], context, expiry_ms)
-
-    async def _store_merge(
-        self, key: Key, sort_key: Key, w: int | None, time_limit: TimeLimit
-    ) -> None:
-        """Replace an item's siblings with their merge, or pause if it has none to merge."""
-
-        def keep(merged: Any) -> Any:
-            return Keep() if merged is None else merged
-
-        found = await self._operations.get(self._raw_handle, key, sort_key, None, time_limit)
-        if len(found.values) < 2:
-            await asyncio.sleep(PAUSE_MS_MIN / 1000)
-            return
-        with suppress(TooManySiblings):  # other clients have merged and filled it again
-            await self._update_once(key, sort_key, keep, None, w, time_limit, KEEP)
 
     def _find_written_expiry_ms(self, ttl: object) -> int:
         """Infer an expiry that was not reported; 0, for unknown, if the write starts a TTL."""

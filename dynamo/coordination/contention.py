@@ -13,7 +13,7 @@ from dynamo.coordination.item_requests import BATCHES, MALFORMED, SINGLES, count
 from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.messages.batch import BATCH_PUT
 from dynamo.messages.events import Source
-from dynamo.messages.kv import CLUSTER_REQUEST, PUT, REPLICA_GET
+from dynamo.messages.kv import CLUSTER_REQUEST, PUTS, REPLICA_GET
 from dynamo.messages.query import QUERY, QUERY_KEYS
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
@@ -25,7 +25,7 @@ NOTICE_INTERVAL_MS: Final = 100.0
 SMALL_READ_ITEMS: Final = 32
 """Clients send up to this many concurrent gets in one message."""
 
-_PUTS: Final = frozenset((PUT, STRONG_PUT))
+_PUTS: Final = frozenset((*PUTS, STRONG_PUT))
 _ALWAYS_SMALL: Final = (SINGLES - _PUTS) | {REPLICA_GET}
 
 

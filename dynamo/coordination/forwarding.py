@@ -22,6 +22,8 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe, FitnessReport
 from dynamo.messages.kv import (
+    MERGEABLE_PUT,
+    PUT,
     Failed,
     Get,
     GetResponse,
@@ -32,7 +34,7 @@ from dynamo.messages.kv import (
     failed,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES
+from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES, V_MERGEABLE_PUTS
 from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
@@ -129,6 +131,8 @@ class Forwarder(Component):
             full = Failure(Code.OVERLOADED, f"{limit} requests are being forwarded; retry later")
             state.count_refusal(full)
             return [Send(source, failed(request.id, full))]
+        if request.kind == MERGEABLE_PUT and state.protocol < V_MERGEABLE_PUTS:
+            request = request._replace(kind=PUT)
         id = self.next_id()
         until_ms = now_ms + state.timeout_ms(request.deadline_ms) + GRACE_MS
         others, is_write = tuple(linked[1:]), isinstance(request, Put)

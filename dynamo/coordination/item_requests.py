@@ -6,7 +6,7 @@ The functions take unparsed messages, and raise one of MALFORMED if a message is
 from typing import Any, Final
 
 from dynamo.messages.batch import BATCH_GET, BATCH_PUT, REPLICA_GETS, REPLICA_PUTS
-from dynamo.messages.kv import GET, PUT, REPLICA_GET, REPLICA_PUT
+from dynamo.messages.kv import GET, PUTS, REPLICA_GET, REPLICA_PUT
 from dynamo.messages.query import QUERY, QUERY_KEYS, REGISTER_QUERY, REPLICA_QUERY
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import (
@@ -49,8 +49,8 @@ REQUESTS: Final = 7
 """Field 1 has messages with the layout STORED_KEY."""
 
 LAYOUTS: Final[dict[int, int]] = {
-    **dict.fromkeys((GET, PUT, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
-    **dict.fromkeys((GET_AND_TOUCH, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), ITEM),
+    **dict.fromkeys((GET, TOUCH, STRONG_GET, STRONG_COUNT, STRONG_PUT, STRONG_TOUCH), ITEM),
+    **dict.fromkeys((*PUTS, GET_AND_TOUCH, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), ITEM),
     **dict.fromkeys((BATCH_GET, BATCH_PUT, STRONG_PUTS), BATCH),
     **dict.fromkeys((REPLICA_GET, REPLICA_PUT, ACCEPTOR_STATE_REQUEST, ACCEPT_REQUEST), STORED_KEY),
     **dict.fromkeys((QUERY, QUERY_KEYS), RANGE),
@@ -61,7 +61,7 @@ LAYOUTS: Final[dict[int, int]] = {
 }
 OPERATIONS: Final[dict[int, str]] = {
     **dict.fromkeys((GET, BATCH_GET, STRONG_GET, STRONG_COUNT), READ),
-    **dict.fromkeys((PUT, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
+    **dict.fromkeys((*PUTS, BATCH_PUT, TOUCH, STRONG_PUT, STRONG_PUTS, STRONG_TOUCH), WRITE),
     **dict.fromkeys((GET_AND_TOUCH, STRONG_INCREMENT, STRONG_POP, STRONG_EXPIRE), WRITE),
     **dict.fromkeys((QUERY, QUERY_KEYS), QUERY_OPERATION),
     **dict.fromkeys(
@@ -73,7 +73,7 @@ SINGLES: Final = frozenset([kind for kind, layout in LAYOUTS.items() if layout =
 BATCHES: Final = frozenset(
     (BATCH_GET, BATCH_PUT, STRONG_PUTS, REPLICA_GETS, REGISTER_GETS, REPLICA_PUTS, ACCEPT_BATCH)
 )
-VALUE_WRITES: Final = (PUT, STRONG_PUT, BATCH_PUT, STRONG_PUTS)
+VALUE_WRITES: Final = (*PUTS, STRONG_PUT, BATCH_PUT, STRONG_PUTS)
 
 
 def count_items(raw: Any) -> int:

@@ -64,6 +64,11 @@ class Put(NamedTuple):
 
 
 PUT = declare(Put, 10, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.SLOPPY_ONLY)
+MERGEABLE_PUT = declare(
+    Put, 650, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.SLOPPY_ONLY
+)
+"""A put whose caller has a merge function. It has a higher sibling limit."""
+PUTS = (PUT, MERGEABLE_PUT)
 
 
 class Get(NamedTuple):

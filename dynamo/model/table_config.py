@@ -75,7 +75,7 @@ class TableConfig:
     value_bytes_max: int | None = None
     """Lowers `limits.value_bytes_max` for this table."""
     siblings_max: int | None = None
-    """Lowers `limits.siblings_max` for this table."""
+    """Lowers `limits.siblings_max` for this table, also for clients with a merge function."""
     ttl: str | None = None
     """Default time to live after a put or touch, such as `90s`, `15m`, `12h` or `30d`. If unset,
     values do not expire."""

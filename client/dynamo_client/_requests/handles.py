@@ -38,6 +38,8 @@ class TableHandle(NamedTuple):
     """Whether a get asks the replicas even with `reads="server"`."""
     on_written: Any = None
     """A function that a put calls with the `expires_ms` of its acknowledgement."""
+    has_merge: bool = False
+    """Whether a merge function resolves the siblings, so that a put may add more of them."""
 
 
 class TimeLimit(NamedTuple):

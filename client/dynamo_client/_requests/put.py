@@ -10,7 +10,6 @@ from collections.abc import Coroutine
 from typing import Any
 
 from dynamo.errors import Failure, Overloaded
-from dynamo.messages.kv import PUT
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS
 from dynamo.model.types import OperationId
 from dynamo.records.expiry_times import NEVER
@@ -83,8 +82,9 @@ class Puts(Requests):
                 # A write that cannot be repeated keeps half of its time for polling the outcome.
                 until_ms = (now_ms + put.deadline_ms) / 2 if handle.once else put.deadline_ms
                 body = (*item, put.context, put.payload, operation, put.w, place.strict)
+                trailer = (put.ttl_ms,)
                 response = self.first_round.write(
-                    PUT, body, (put.ttl_ms,), place, now_ms, until_ms, w, handle.once, put.is_open
+                    put.kind, body, trailer, place, now_ms, until_ms, w, handle.once, put.is_open
                 )
                 if isinstance(response, CoordinatedCall):
                     response = await calls.join(response)
@@ -94,7 +94,7 @@ class Puts(Requests):
                         handle.on_written(response.expires_ms)
                     if not clock.items_ahead:
                         break
-                retry = await plan_retry(self, place, put, operation, response, handle.once)
+                retry = await plan_retry(self, place, put, operation, response, handle)
                 if retry is None:
                     break
                 put = retry

@@ -1,7 +1,8 @@
 """Decides whether a put is made again after `CoordinatedCall` has ended.
 
 That call has already tried the other owners with the same operation id. The cases here are rarer,
-and need a different request: a later timestamp, another form of TTL, or a new id.
+and need a different request: a later timestamp, another form of TTL, a higher sibling limit, or a
+new id.
 
 Invariant: a put gets a new operation id only if the previous one certainly had no effect, or if it
 was acknowledged but lost to a value with a future timestamp.
@@ -9,18 +10,20 @@ was acknowledged but lost to a value with a future timestamp.
 
 from typing import Any, Final, NamedTuple
 
-from dynamo.errors import DynamoError, Failure, Unavailable
+from dynamo.errors import Code, DynamoError, Failure, Unavailable
+from dynamo.messages.kv import MERGEABLE_PUT, PUT
 from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
 from dynamo.model.keys import item_key
 from dynamo.model.types import OperationId
 from dynamo.operations.overload import is_transient_overload
 from dynamo.operations.retries import keep_open
+from dynamo.protocol import V_MERGEABLE_PUTS
 from dynamo.records.operation_token import encode_operation
 from dynamo.records.restamping import compute_value_stamp, may_restamp, raise_stamp, restamp
 from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.base import Requests
-from dynamo_client._requests.handles import ItemLocation
+from dynamo_client._requests.handles import ItemLocation, TableHandle
 from dynamo_client.errors import OutcomeUnknown
 
 AHEAD_MS_MAX: Final = 128
@@ -47,6 +50,7 @@ class PutAttempt(NamedTuple):
     """How far the timestamp of a new id is advanced."""
     is_rewrite: bool = False
     """Whether it repeats an acknowledged write that lost to a future timestamp."""
+    kind: int = PUT
 
 
 async def plan_retry(
@@ -55,7 +59,7 @@ async def plan_retry(
     put: PutAttempt,
     operation: OperationId,
     response: Any,
-    once: bool,
+    handle: TableHandle,
 ) -> PutAttempt | None:
     """Return the next attempt, or None if the put has taken effect. Raises the put's error."""
     router, calls, clock = requests.router, requests.router.calls, requests.router.clock
@@ -63,13 +67,17 @@ async def plan_retry(
     if type(response) is not Failure:
         is_lost = not put.is_rewrite and has_lost_to_future(router, place, operation, put.context)
         return anew._replace(is_rewrite=True) if is_lost else None
-    if once and response.unknown:
+    if response.code == Code.TOO_MANY_SIBLINGS and handle.has_merge and put.kind == PUT:
+        links = [peer.link for peer in router.owners(place.partition, place.table.serving)]
+        if all(link is None or link.version >= V_MERGEABLE_PUTS for link in links):
+            return put._replace(kind=MERGEABLE_PUT, operation=operation, is_open=response.unknown)
+    if handle.once and response.unknown:
         is_applied = await _poll_outcome(requests, place, operation, response, put.deadline_ms)
         return None if is_applied else anew
     if put.ttl_ms < KEEP_MS and is_refused_by_old_node(response):
         left_ms = KEEP_MS - put.ttl_ms - clock.wall_ms(calls.now_ms())
         return anew._replace(ttl_ms=max(left_ms, TTL_MS_MIN))
-    if once and is_transient_overload(response):
+    if handle.once and is_transient_overload(response):
         # Nothing was applied, so the time reserved for learning the outcome is free.
         pause_ms = max(float(response.retry_after_ms), PAUSE_MS)
         if requests.left_ms(put.deadline_ms) > 2 * pause_ms:

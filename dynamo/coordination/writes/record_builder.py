@@ -25,7 +25,8 @@ from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.crdt.changes import adds_entry, is_counter_change
 from dynamo.crdt.entries import Change, Removal, decode_changes
 from dynamo.errors import Code, CorruptData, Failure, InvalidContext, InvalidRequest
-from dynamo.messages.kv import OutcomeRequest, Put
+from dynamo.limits import MERGEABLE_FACTOR
+from dynamo.messages.kv import MERGEABLE_PUT, OutcomeRequest, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, NOT_REPORTED, validate_put_ttl
 from dynamo.model.causal_history import EMPTY, Dot
 from dynamo.model.hlc import IMPLAUSIBLE_AHEAD_MS, LOGICAL_BITS, stamp_ms
@@ -759,7 +760,8 @@ def _check_value_count(
     """Enforce the sibling and entry limits, but only on writes that raise the count.
 
     A retry may go up to twice the sibling limit. Its refusal would leave the outcome unknown, and
-    its first attempt may join the siblings anyway.
+    its first attempt may join the siblings anyway. A mergeable put may go further, but no further
+    than a document, so that a context can still cover every value.
     """
     if len(after.values) < 2:
         return None
@@ -770,6 +772,8 @@ def _check_value_count(
             return Failure(Code.VALUE_TOO_LARGE, message)
         return None
     limit = table.siblings_max or state.limits.siblings_max
+    if request.kind == MERGEABLE_PUT and not table.siblings_max:
+        limit = max(limit, min(MERGEABLE_FACTOR * limit, ENTRIES_MAX))
     count = len(siblings(before))
     is_retry = request.retried and not is_keyed(request.operation)
     if len(siblings(after)) > max(2 * limit if is_retry else limit, count):

@@ -25,7 +25,7 @@ from dynamo.errors import Code, Failure
 from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchPut
 from dynamo.messages.events import Effect, Received, Send, Source
-from dynamo.messages.kv import FAILED, PUT, PUT_RESPONSE, Put, failed
+from dynamo.messages.kv import FAILED, PUT_RESPONSE, PUTS, Put, failed
 from dynamo.messages.strong import STRONG_PUT, STRONG_RESPONSE, StrongPut
 
 QUEUED_BYTES_MAX: Final = 128 << 20
@@ -42,7 +42,7 @@ YIELD_SHARE: Final = 1 / 3
 YIELD_MS_MAX: Final = 300.0
 
 _VALUE_FIELDS: Final = {
-    PUT: Put._fields.index("payload"),
+    **dict.fromkeys(PUTS, Put._fields.index("payload")),
     STRONG_PUT: StrongPut._fields.index("payload"),
     BATCH_PUT: BatchPut._fields.index("writes"),
 }

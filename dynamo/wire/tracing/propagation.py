@@ -25,7 +25,7 @@ HEADER_CHARS_MAX: Final = 512
 
 TRACED_KINDS: Final = frozenset(
     {
-        kv.PUT,
+        *kv.PUTS,
         kv.GET,
         kv.OUTCOME_REQUEST,
         kv.REPLICA_PUT,

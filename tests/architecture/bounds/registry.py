@@ -567,7 +567,11 @@ ITEMS: tuple[Bound, ...] = (
     ),
     Bound(
         "siblings per item",
-        (f"{_LIMITS}.siblings_max", "dynamo.model.table_config:TableConfig.siblings_max"),
+        (
+            f"{_LIMITS}.siblings_max",
+            "dynamo.model.table_config:TableConfig.siblings_max",
+            "dynamo.limits:MERGEABLE_FACTOR",
+        ),
         "TooManySiblings for a put that adds one; merges and deletes are exempt, and retries up to "
         "twice the limit",
         "dynamo_too_many_siblings_total",

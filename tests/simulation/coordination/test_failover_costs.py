@@ -14,6 +14,7 @@ from dynamo.coordination.writes import record_builder
 from dynamo.limits import Limits, Timing
 from dynamo.messages.strong import ACCEPT_REQUEST
 from dynamo.model.types import NodeId, TableId
+from dynamo.protocol import PROTOCOL_17
 from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
@@ -297,7 +298,7 @@ def test_concurrent_writes_of_an_item_survive_their_coordinator(rule: str, after
     async def scenario(simulation: Simulation, _: Database) -> None:
         async with open_client(simulation) as db:
             await simulation.passing(50)
-            first, numbers = list_owners(db, rule)[0], range(130)
+            first, numbers = list_owners(db, rule)[0], range(130 if rule == "crdt" else 300)
             if rule == "crdt":
                 latest = db.table(rule).map("k").maximum("latest")
                 writes = asyncio.gather(*map(latest.put, numbers))
@@ -340,7 +341,7 @@ def test_blind_puts_of_a_cart_may_outnumber_its_siblings() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
-def test_a_put_is_refused_if_merging_makes_no_room() -> None:
+def test_a_merge_function_does_not_raise_the_limit_of_a_table() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         await db.create_table("single", conflict_rule="siblings", siblings_max=1)
         carts = db.table("single", merge=unite)
@@ -352,18 +353,51 @@ def test_a_put_is_refused_if_merging_makes_no_room() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
-def test_making_room_keeps_the_expiry_of_the_siblings() -> None:
-    async def scenario(simulation: Simulation, db: Database) -> None:
-        await db.create_table("brief", conflict_rule="siblings", siblings_max=2, ttl="1h")
-        carts = db.table("brief", merge=unite)
-        for product in 1, 2:
-            await carts.put("k", [product], ttl="5m")
-        expiry = await carts.expires_at("k")
-        await carts.put("k", [3], ttl="1m")
-        assert (await carts.get("k")).value == [1, 2, 3]
-        assert abs((await carts.expires_at("k") - expiry).total_seconds()) < 1
+FEW_SIBLINGS = CONFIG._replace(limits=Limits(siblings_max=4))
 
-    Simulation(0, CONFIG).run(scenario)
+
+def test_siblings_beyond_the_limit_keep_their_own_expiry() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        carts = db.table("siblings", merge=unite)
+        for product in range(10):
+            await carts.put("k", [product], ttl="1h" if product % 2 else "1s")
+        await simulation.passing(1500)
+        assert (await carts.get("k")).value == [1, 3, 5, 7, 9]
+
+    Simulation(0, FEW_SIBLINGS).run(scenario)
+
+
+@pytest.mark.parametrize("seen", [2, 4, 6])
+def test_a_context_covers_its_siblings_after_puts_beyond_the_limit(seen: int) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        carts = db.table("siblings", merge=unite)
+        for product in range(10):
+            if product == seen:
+                context = (await carts.get("k")).context
+            await carts.put("k", [product])
+        await carts.delete("k", context)
+        assert (await carts.get("k")).value == [*range(seen, 10)]
+
+    Simulation(0, FEW_SIBLINGS).run(scenario)
+
+
+@pytest.mark.parametrize(("is_upgraded", "limit"), [(True, 40), (False, 4)])
+def test_a_cart_is_full_at_its_higher_limit_until_an_update(is_upgraded: bool, limit: int) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        carts = db.table("siblings", merge=unite)
+        await simulation.passing(50)
+        if not is_upgraded:
+            for peer in db._router.links.peers.values():
+                peer.link.version = PROTOCOL_17
+        for product in range(limit):
+            await carts.put("k", [product])
+        with pytest.raises(TooManySiblings):
+            await carts.put("k", [-1])
+        await carts.update("k", lambda cart: cart)
+        await carts.put("k", [limit])
+        assert (await carts.get("k")).value == [*range(limit + 1)]
+
+    Simulation(0, FEW_SIBLINGS).run(scenario)
 
 
 def test_concurrent_updates_of_a_cart_may_outnumber_its_siblings() -> None:

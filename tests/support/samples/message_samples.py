@@ -38,6 +38,7 @@ ACCEPT = (p.ACCEPT_REQUEST, 4, KEY, (1, 2, "n1/a 1"), b"value", 3)
 SAMPLES: list[Any] = [
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", None, b"v", b"o" * 20, 0),  # type: ignore[arg-type]
     m.Put(m.PUT, 1, 1000, 1, 1, b"k", b"", b"c", None, b"o" * 20, 2),  # type: ignore[arg-type]
+    m.Put(m.MERGEABLE_PUT, 1, 1000, 1, 1, b"k", b"", b"c", None, b"o" * 20, 0),  # type: ignore[arg-type]
     m.Get(m.GET, 2, 0, 0, 1, b"k", b"s", 3),  # type: ignore[arg-type]
     m.OutcomeRequest(m.OUTCOME_REQUEST, 3, 0, 0, 1, b"k", b"", b"o" * 20),  # type: ignore[arg-type]
     m.RepairRequest(m.REPAIR_REQUEST, KEY),  # type: ignore[arg-type]

@@ -58,6 +58,7 @@ def test_a_field_of_another_type_is_refused(sample: Any) -> None:
 def optional_shapes(raw: tuple[Any, ...]) -> set[tuple[type, ...]]:
     """Return the type signatures that optional fields allow."""
     optional = {m.PUT: (7, 8), m.REPLICA_GET: (3,), m.REPLICA_RECORD: (2,), m.REPLICA_DIGEST: (2,)}
+    optional[m.MERGEABLE_PUT] = optional[m.PUT]
     shapes = {tuple(map(type, raw))}
     for place in optional.get(raw[0], ()):
         for kind in (bytes, type(None)):
