@@ -9,6 +9,7 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from typing import Final
 
 from dynamo.messages.hello import Hello
@@ -53,7 +54,7 @@ class LinkSet:
         self.dialed: dict[Link, None] = {}
         self._refusal = ""
         """Why dials fail, once the set is closed or abandoned."""
-        self._callbacks = self._wrap_for_close(callbacks)
+        self._callbacks = callbacks
         self._servers: list[Acceptor] = []
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
@@ -71,7 +72,7 @@ class LinkSet:
         """Accept connections, each through `tls`, and return the port; 0 picks a free one."""
 
         def accept() -> asyncio.Protocol:
-            link = Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
+            link = self._create_accepted_link()
             return link if tls is None else tls(link)
 
         server = await accept_connections(accept, host, port, backlog=ACCEPT_BACKLOG)
@@ -80,7 +81,7 @@ class LinkSet:
 
     async def accept(self, connected: socket.socket) -> None:
         """Serve one end of a socket pair like an accepted connection."""
-        link = Link(self._callbacks, self.limits, dialing=False, among=self.accepted)
+        link = self._create_accepted_link()
         await self._loop.connect_accepted_socket(lambda: link, connected)
         if self._refusal:
             link.abort(self._refusal)
@@ -105,11 +106,10 @@ class LinkSet:
         self, host: str, port: int, hello: Hello | None, callbacks: Callbacks | None, wrap: Wrapper
     ) -> Link:
         self._require_open()
-        loop = asyncio.get_running_loop()
-        opened: asyncio.Future[Link] = loop.create_future()
-        callbacks = self._callbacks if callbacks is None else self._wrap_for_close(callbacks)
+        is_decided = asyncio.Event()
+        callbacks = self._wrap_for_close(callbacks or self._callbacks)
         link = Link(
-            self._wrap_for_dial(callbacks, opened, hello),
+            self._wrap_for_dial(callbacks, is_decided, hello),
             self.limits,
             dialing=True,
             among=self.dialed,
@@ -118,14 +118,11 @@ class LinkSet:
             async with asyncio.timeout(self.limits.handshake_timeout_ms / 1000):
                 await self._connect(link, host, port, wrap)
                 self._require_open()  # `close` cannot see a link that is still connecting
-                return await opened
+                await is_decided.wait()
         except BaseException as error:
-            opened.cancel()
             is_connected = link in self.dialed
             if is_connected:
                 link.abort("the connection attempt was abandoned")
-            if opened.done() and not opened.cancelled():
-                opened.exception()  # retrieve it, or asyncio logs a warning
             if isinstance(error, UnicodeError):  # a label that is empty or too long
                 raise OSError(f"invalid host name: {error}") from error
             if isinstance(error, TimeoutError) and is_connected:
@@ -134,6 +131,11 @@ class LinkSet:
                     f"connected, but got no handshake within {limit_ms} ms"
                 ) from error
             raise
+        if link.their_hello is not None:
+            return link
+        if link.violation is not None:
+            raise copy(link.violation)  # The link's own would get a traceback that refers to it.
+        raise ConnectionError(link.reason or "the other side left during the handshake")
 
     def abandon(self) -> None:
         """Release the dialed sockets without a goodbye or the event loop, and stop dialing.
@@ -179,6 +181,10 @@ class LinkSet:
         for server in self._servers:
             await server.wait_closed()
 
+    def _create_accepted_link(self) -> Link:
+        callbacks = self._wrap_for_close(self._callbacks)
+        return Link(callbacks, self.limits, dialing=False, among=self.accepted)
+
     def _require_open(self) -> None:
         if self._refusal:
             raise ConnectionError(self._refusal)
@@ -189,17 +195,21 @@ class LinkSet:
         addresses = [host] if self._open_local_socket else await _resolve(host, port)
         share_s = self.limits.handshake_timeout_ms / 1000 / len(addresses)
         failures: list[OSError] = []
-        for address in addresses:
-            try:
-                async with asyncio.timeout(share_s):
-                    await self._open_socket(link, wrap(link), address, port)
-                return
-            except OSError as error:
-                if link.address:  # it connected as the time ran out, and cannot be used twice
-                    raise
-                failures.append(error)
-        refusals = [error for error in failures if isinstance(error, ConnectionRefusedError)]
-        raise (refusals or failures)[0]  # a refusal says more than an unroutable IPv6 address
+        try:
+            for address in addresses:
+                try:
+                    async with asyncio.timeout(share_s):
+                        await self._open_socket(link, wrap(link), address, port)
+                    return
+                except OSError as error:
+                    if link.address:  # it connected as the time ran out, and cannot be used twice
+                        raise
+                    failures.append(error)
+            # A refusal says more than an unroutable IPv6 address.
+            failures.sort(key=lambda error: not isinstance(error, ConnectionRefusedError))
+            raise failures[0]
+        finally:
+            failures.clear()  # Their tracebacks refer to this frame.
 
     async def _open_socket(
         self, link: Link, protocol: asyncio.Protocol, address: str, port: int
@@ -220,17 +230,14 @@ class LinkSet:
             raise
 
     def _wrap_for_dial(
-        self, callbacks: Callbacks, opened: "asyncio.Future[Link]", hello: Hello | None
+        self, callbacks: Callbacks, is_decided: asyncio.Event, hello: Hello | None
     ) -> Callbacks:
         def on_open(link: Link, theirs: Hello) -> None:
             callbacks.on_open(link, theirs)
-            if not opened.done():
-                opened.set_result(link)
+            is_decided.set()
 
         def on_lost(link: Link, reason: str | None) -> None:
-            if not opened.done():
-                ended = ConnectionError(reason or "the other side left during the handshake")
-                opened.set_exception(link.violation or ended)
+            is_decided.set()
             callbacks.on_lost(link, reason)
 
         ours = callbacks.hello if hello is None else lambda _: hello

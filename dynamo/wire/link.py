@@ -6,7 +6,7 @@
 
 Invariants: every connection ends with exactly one `on_lost`, preceded by at most one `on_open`, and
 `on_messages` is called only between them. Bad input never raises: it closes the link with a reason
-that both sides see.
+that both sides see. A lost link is in no reference cycle, so its buffers are freed at once.
 
 `dynamo.wire.sender` has the sending half. The hot path here is `data_received`, which calls
 `on_messages` once per read.
@@ -14,6 +14,7 @@ that both sides see.
 
 import asyncio
 from collections.abc import Callable
+from copy import copy
 from typing import Final, NamedTuple
 
 from dynamo.errors import ProtocolViolation, TlsFailed
@@ -56,8 +57,8 @@ _PING: Final = pack_message((KIND_PING,))
 _PONG: Final = pack_message((KIND_PONG,))
 
 
-def _ignore_time(link: "Link", time_ms: int) -> None:
-    """Drop a report that this side did not subscribe to."""
+def _ignore(*_: object) -> None:
+    """Drop an event that this side has no use for."""
 
 
 class Callbacks(NamedTuple):
@@ -73,8 +74,12 @@ class Callbacks(NamedTuple):
     """Called once at the end, with the reason or None if the peer gave none."""
     read_time_ms: Callable[[], int] = int
     """Return the time to report to a subscriber, or 0 while it is unknown."""
-    on_time: Callable[["Link", int], None] = _ignore_time
+    on_time: Callable[["Link", int], None] = _ignore
     """Called with each report after `subscribe_to_time`, before the messages that follow it."""
+
+
+_DETACHED: Final = Callbacks(lambda _: Hello("client", "", b""), _ignore, _ignore, _ignore)
+"""The callbacks of a lost link. Its owner's may refer to the link, and so form a cycle."""
 
 
 class Link(Sender):
@@ -313,7 +318,9 @@ class Link(Sender):
             self.violation = exc
         if self.reason is None and exc is not None:
             self.reason = str(exc) or type(exc).__name__
-        self._callbacks.on_lost(self, self.reason)
+        callbacks = self._callbacks
+        self._callbacks = _DETACHED
+        callbacks.on_lost(self, self.reason)
 
     def _make_room(self) -> None:
         """At the bound, reset the oldest accepted connection that is not open."""
@@ -409,7 +416,7 @@ class Link(Sender):
             self.data_received(rest)
 
     def _refuse(self, error: ProtocolViolation) -> None:
-        self.violation = error
+        self.violation = copy(error)  # without its traceback, which refers to this link
         self.close(str(error))
 
     def _on_handshake_timeout(self) -> None:

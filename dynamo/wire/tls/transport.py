@@ -118,7 +118,9 @@ class TlsProtocol(asyncio.Protocol):
         if self._linger is not None:
             self._linger.cancel()
         self._registry.discard(self)
-        self.inner.connection_lost(self._failure or exc)
+        inner = self.inner
+        self.inner = asyncio.Protocol()  # Its transport refers back here, which forms a cycle.
+        inner.connection_lost(self._failure or exc)
 
     def pause_writing(self) -> None:
         self.inner.pause_writing()

@@ -3,7 +3,9 @@
 import asyncio
 import ctypes
 import gc
+import random
 import sys
+import time
 from contextlib import suppress
 
 from dynamo_node.network import descriptors
@@ -18,6 +20,11 @@ GC_INTERVAL_S = 1.0
 GC_GROWTH = 1.25
 """A full collection follows once the heap exceeds its earlier live size by this factor. Raising it
 keeps more garbage; lowering it pauses a growing node more often."""
+GC_TIME_SHARE = 1 / 5000
+"""Full collections also recur, and take about this share of the time: every 100 s if one takes
+20 ms. Raising it frees old cycles sooner, and pauses the node more often."""
+FULL_GC_INTERVAL_S_MIN = 10.0
+FULL_GC_INTERVAL_S_MAX = 600.0
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 
 
@@ -34,15 +41,29 @@ async def collect_garbage() -> None:
 
     Python counts new objects less freed ones. A steady load replaces every cached object without
     raising that count, and the next burst would then pause all replicas for up to 100 ms.
+
+    Connections and requests leave no cycles. Full collections free the kernels of past epochs, and
+    are a safety net. They also follow a timer, because the count of blocks overlooks large objects,
+    and is always 0 with PYTHONMALLOC=malloc.
     """
     gc.set_threshold(GC_THRESHOLD, 20, 1 << 30)
     live_blocks = sys.getallocatedblocks()
+    wait_s = _draw_full_interval_s(0.0)
     while True:
         await asyncio.sleep(GC_INTERVAL_S)
+        wait_s -= GC_INTERVAL_S
         gc.collect(1)
-        if sys.getallocatedblocks() > GC_GROWTH * live_blocks:
+        if wait_s <= 0 or sys.getallocatedblocks() > GC_GROWTH * live_blocks:
+            began_s = time.thread_time()
             gc.collect()
+            wait_s = _draw_full_interval_s(time.thread_time() - began_s)
             live_blocks = max(live_blocks, sys.getallocatedblocks())
+
+
+def _draw_full_interval_s(took_s: float) -> float:
+    """Vary the interval, so that nodes that started together do not pause together."""
+    interval_s = min(max(took_s / GC_TIME_SHARE, FULL_GC_INTERVAL_S_MIN), FULL_GC_INTERVAL_S_MAX)
+    return interval_s * random.uniform(0.5, 1.5)
 
 
 def _keep_freed_memory() -> None:

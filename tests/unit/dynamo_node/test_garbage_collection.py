@@ -1,4 +1,4 @@
-"""A node's own collector frees old cycles once they make the heap grow."""
+"""A node's own collector frees old cycles once they make the heap grow, or after a while."""
 
 import asyncio
 import gc
@@ -6,6 +6,7 @@ import sys
 import weakref
 
 import pytest
+from processes.cluster_process import until
 
 from dynamo_node.runtime import tuning
 
@@ -34,6 +35,25 @@ async def test_an_old_cycle_is_freed_when_the_heap_has_grown(monkeypatch):
         ballast = [object() for _ in range(sys.getallocatedblocks() // 2)]
         await let_it_run()
         assert (reference(), bool(ballast)) == (None, True)
+    finally:
+        collector.cancel()
+        gc.set_threshold(*thresholds)
+
+
+@pytest.mark.slow
+async def test_an_old_cycle_is_freed_although_no_block_is_counted(monkeypatch):
+    monkeypatch.setattr(sys, "getallocatedblocks", lambda: 0)  # as with PYTHONMALLOC=malloc
+    monkeypatch.setattr(tuning, "GC_INTERVAL_S", 0.001)
+    monkeypatch.setattr(tuning, "FULL_GC_INTERVAL_S_MAX", 0.002)
+    thresholds = gc.get_threshold()
+    collector = asyncio.create_task(tuning.collect_garbage())
+    try:
+        for _ in range(2):
+            cycle = Cycle()
+            reference = weakref.ref(cycle)
+            gc.collect(1)  # makes it old
+            del cycle
+            await until(lambda freed=reference: freed() is None, "the cycle is freed", 20)
     finally:
         collector.cancel()
         gc.set_threshold(*thresholds)

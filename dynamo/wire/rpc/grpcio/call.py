@@ -31,7 +31,9 @@ class GrpcioCall(Call):
         return remaining_s
 
     def add_done_callback(self, callback: Callable[[Call], None]) -> None:
-        self._context.add_done_callback(lambda _: callback(self))
+        # grpcio keeps the function, which must not keep this call in a reference cycle with it.
+        pending = [self]
+        self._context.add_done_callback(lambda _: callback(pending.pop()))
 
     async def write(self, message: Message) -> None:
         await self._context.write(self._serialize(message))

@@ -116,8 +116,10 @@ async def _serve_one_request(request: web.Request, handler: Handler) -> web.Stre
     except web.HTTPException as error:
         if isinstance(error, web.HTTPNotFound):
             error.text = "not found; use /console, /metrics or /health\n"
-        error.force_close()
-        raise
+        # The request holds the router's errors, so their tracebacks would form a cycle with it.
+        error.__traceback__ = None
+        response = web.Response(status=error.status, headers=error.headers, body=error.body)
+        response.cookies.update(error.cookies)
     response.force_close()
     return response
 
