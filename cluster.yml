@@ -31,10 +31,11 @@ nodes:
 
 # Tables created at the first start; afterwards use `dynamo table`.
 # n: replicas; r, w: read and write quorums, which overlap when r + w > n. ttl: expiry, such as 30d.
+# pr: how many of a sloppy read's r answers must come from the item's owners; by default 1.
 # conflict_rule: siblings (keep concurrent writes), lww (last write wins), crdt (counters, sets and
 # maps) or strong (linearizable).
 tables:
-  cart:     {id: 1, n: 3, r: 2, w: 2, conflict_rule: siblings}
+  cart:     {id: 1, n: 3, r: 2, w: 2, conflict_rule: siblings, pr: 0}
   session:  {id: 2, n: 3, r: 2, w: 2, conflict_rule: lww}
   catalog:  {id: 3, n: 3, r: 1, w: 2, conflict_rule: lww}
   document: {id: 7, n: 3, r: 2, w: 2, conflict_rule: crdt}

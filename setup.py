@@ -71,6 +71,7 @@ HOT_MODULES = [
     "dynamo/coordination/reads/pages.py",
     "dynamo/coordination/reads/pending_get.py",
     "dynamo/coordination/reads/quorum_read.py",
+    "dynamo/coordination/reads/sloppy_read.py",
     "dynamo/coordination/state.py",
     "dynamo/coordination/write_visibility.py",
     "dynamo/coordination/writes/extra_hints.py",

@@ -549,7 +549,7 @@ def builtin(
     each = tuple((name, n) for name in names)
     majority = _spread_majority(names, nodes) if len(names) > 1 else each
     tables = (
-        TableConfig("cart", TableId(1), n, quorum, quorum, "siblings", regions=each),
+        TableConfig("cart", TableId(1), n, quorum, quorum, "siblings", regions=each, pr=0),
         TableConfig("session", TableId(2), n, quorum, quorum, "lww", regions=each),
         TableConfig("catalog", TableId(3), n, 1, quorum, "lww", regions=each),
         TableConfig("document", TableId(7), n, quorum, quorum, "crdt", regions=each),

@@ -157,6 +157,7 @@ class Metrics:
         "fsync_ms",
         "change_stream_lag_writes",
         "hedges",
+        "partial_reads",
         "read_repairs",
         "repairs_dropped",
         "forwards",
@@ -211,6 +212,7 @@ class Metrics:
         self.invalid_requests = 0
         self.requests_unauthenticated = self.requests_denied = self.requests_rate_limited = 0
         self.cold_reads = 0
+        self.partial_reads = 0
         # Repair and cleanup
         self.read_repairs = self.repairs_dropped = self.corrupt_records = 0
         self.rebuilt_partitions = self.rebuilt_records = 0

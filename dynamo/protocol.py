@@ -115,6 +115,7 @@ V_FORCE_VIEWS: Final = 17  # cluster: `force` carries its dry run's view, and ma
 V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports name open streams
 
 V_MERGEABLE_PUTS: Final = 18  # both: a merge function raises the sibling limit
+V_PARTIAL_READS: Final = 18  # both: tables and reads have a PR, and queries read hints
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from dynamo.records.record import Value
 from dynamo_client._requests.document import ChangeBuffer, DocumentAccess
 from dynamo_client.codecs import Codec, decode_value, encode_value, lists_to_tuples
 from dynamo_client.errors import CannotDecode, CannotEncode
-from dynamo_client.item import Item
+from dynamo_client.item import Item, copy_partial
 
 
 class Part:
@@ -229,7 +229,7 @@ async def as_plain(reading: Coroutine[Any, Any, Item], codec: Codec) -> Item:
 def plain_item(item: Item, codec: Codec) -> Item:
     """Convert an item's CRDT entries to one Python value, such as a number, set or dict."""
     values = [plain(codec, item.values, ())] if item.found else []
-    return Item(values, item.context, item._expiry_ms)
+    return copy_partial(item, Item(values, item.context, item._expiry_ms))
 
 
 def plain_value(codec: Codec, payloads: Iterable[bytes]) -> list[Any]:

@@ -28,7 +28,8 @@ def report_expiry(found: bool, expiry_ms: int) -> datetime | None:
 class Item(Generic[V]):
     """All live values of a key, and the context that covers them. A missing item is false."""
 
-    __slots__ = ("_context", "_expiry_ms", "values")
+    __slots__ = ("_context", "_expiry_ms", "_partial", "values")
+    _partial: bool  # Only a partial read sets it.
 
     def __init__(self, values: list[V], context: Context, expiry_ms: int = 0) -> None:
         self._expiry_ms = expiry_ms  # 0: unknown
@@ -51,6 +52,11 @@ class Item(Generic[V]):
 
     def __bool__(self) -> bool:
         return bool(self.values)
+
+    @property
+    def partial(self) -> bool:
+        """Whether fewer than R owners answered, so that the result may lack acknowledged writes."""
+        return getattr(self, "_partial", False)
 
     @property
     def value(self) -> V:
@@ -79,6 +85,13 @@ class Item(Generic[V]):
 
     def __repr__(self) -> str:
         return f"Item(values={self.values!r}, context={self.context!r})"
+
+
+def copy_partial(source: Item[Any], item: Item[V]) -> Item[V]:
+    """Return `item`, marked as partial if it was derived from a `source` that is."""
+    if hasattr(source, "_partial"):
+        item._partial = True
+    return item
 
 
 class Entry(Item[V]):

@@ -17,6 +17,7 @@ from typing import Any, TypeAlias, overload
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
 from dynamo.messages.query import QueryResponse
+from dynamo.model.pr import PR_AS_R
 from dynamo.model.ranges import KeyRange
 from dynamo.model.table_config import TableConfig
 from dynamo.operations.scheduler import AsyncioScheduler
@@ -146,7 +147,9 @@ class SessionOperations:
             check = self._build_check(handle, key, sort_key, r)
             read = partial(self._read_in, self._moves(), handle, key, sort_key, timeout)
             try:
-                return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+                return await catch_up(
+                    _SCHEDULER, await read(check.r, is_first=True), check, read, left_ms
+                )
             except _RegionChanged:
                 continue
 
@@ -176,6 +179,7 @@ class SessionOperations:
         """Read a page from at least N-W+1 replicas of a region that has the session's writes."""
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
         left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
+        handle = handle._replace(pr=PR_AS_R)
 
         def have_arrived() -> bool:
             return self._state.are_writes_here(self._find_table(handle))
@@ -243,9 +247,10 @@ class SessionOperations:
         deadline_ms = timeout.deadline_ms or self.deadline_ms(timeout.timeout_ms)
         left_ms, timeout = partial(self.left_ms, deadline_ms), TimeLimit(0.0, deadline_ms)
 
-        async def touch_in(moves: int, r: int) -> Item:
+        async def touch_in(moves: int, r: int, *, is_first: bool = False) -> Item:
             table = self._find_table(handle)
-            item = await self._operations.get_and_touch(handle, key, sort_key, r, w, timeout)
+            how = handle if is_first else handle._replace(pr=PR_AS_R)
+            item = await self._operations.get_and_touch(how, key, sort_key, r, w, timeout)
             if item.found:
                 self._state.used(table, is_write=True)
             if moves != self._moves():
@@ -256,7 +261,9 @@ class SessionOperations:
             check = self._build_check(handle, key, sort_key, r)
             read = partial(touch_in, self._moves())
             try:
-                return await catch_up(_SCHEDULER, await read(check.r), check, read, left_ms)
+                return await catch_up(
+                    _SCHEDULER, await read(check.r, is_first=True), check, read, left_ms
+                )
             except _RegionChanged:
                 continue
 
@@ -268,7 +275,10 @@ class SessionOperations:
         sort_key: object,
         timeout: TimeLimit,
         r: int,
+        *,
+        is_first: bool = False,
     ) -> Item:
+        handle = handle if is_first else handle._replace(pr=PR_AS_R)
         item = await self._operations.get(handle, key, sort_key, r, timeout)
         if moves != self._moves():
             raise _RegionChanged

@@ -923,7 +923,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         ]
 
     def _decode_cached(self, item: EncodedItem) -> StrongItem[V, MaybeV]:
-        payloads, version, expiry_ms = item
+        payloads, version, expiry_ms, _ = item
         value = decode_value(self.codec, payloads[0]) if payloads else None
         return StrongItem(value, version, expiry_ms)
 

@@ -24,6 +24,7 @@ from dynamo.errors import (
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.keep import Keep
+from dynamo.model.pr import PR_AS_R, TABLE_PR, parse_pr, require_nonzero
 from dynamo.model.ranges import KeyRange
 from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
@@ -101,7 +102,8 @@ class Table(Memoizing, Generic[V, Current]):
         self._has_ttl, self._merge, self._renewal = has_ttl, merge, renewal
         self.name, self.codec, self._documents = name, codec, documents
         self._operations, self._is_lww = operations, is_lww
-        self._handle = TableHandle(id, codec, strict, has_merge=merge is not None)
+        pr = PR_AS_R if strict else TABLE_PR
+        self._handle = TableHandle(id, codec, strict, has_merge=merge is not None, pr=pr)
         is_embedded = not documents and getattr(operations, "local_reads", None) is not None
         self._cached, self._has_local_gets = cached, is_embedded or cached is not None
         self._default_time_limit = TimeLimit(timeout_ms)
@@ -109,9 +111,10 @@ class Table(Memoizing, Generic[V, Current]):
         if documents:
             from dynamo_client.documents import READ_ONLY, plain_value
 
-            self._handle = TableHandle(id, READ_ONLY, strict)
+            self._handle = self._handle._replace(codec=READ_ONLY)
             self._decode = partial(plain_value, codec)
         self._raw_handle = self._handle._replace(codec=RAW)
+        self._delete_handle = self._for_delete(self._raw_handle)
         is_plain = cached is None and merge is None and not documents
         self._get_blocking: Callable[..., Item[V] | None] | None = None
         """Set if `get` adds nothing to a direct read, which then needs no coroutine."""
@@ -126,6 +129,7 @@ class Table(Memoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: SessionArgument | None = None,
@@ -136,6 +140,8 @@ class Table(Memoizing, Generic[V, Current]):
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `blocking_repair`: True to wait until W owners have stored the result. With R + W > N, no
           later read with this option then returns anything older.
@@ -146,11 +152,13 @@ class Table(Memoizing, Generic[V, Current]):
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
-        if self._cached is not None and r is None and session is None and blocking_repair is False:
-            return self._get_cached(self._cached, key, sort_key, timeout_ms)
         handle = self._handle
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
+        if pr is not None:
+            handle = self._with_pr(handle, r, pr)
+        if self._cached is not None and r is None and session is None and handle is self._handle:
+            return self._get_cached(self._cached, key, sort_key, timeout_ms)
         operations = self._operations if session is None else session.instead_of(self._operations)
         found = operations.get(handle, key, sort_key, r, self._time_limit(timeout_ms))
         if self._merge is not None:
@@ -203,7 +211,8 @@ class Table(Memoizing, Generic[V, Current]):
             handle = handle._replace(ttl=ttl)
             if ttl == KEEP:
                 time_limit = self._start_deadline(timeout_ms)
-                found = await self._read_expiry(operations, key, sort_key, None, time_limit)
+                pr = require_nonzero(handle.pr)
+                found = await self._read_expiry(operations, key, sort_key, None, pr, time_limit)
                 handle = handle._replace(ttl=ExpiresAt(found._expiry_ms) if found else None)
         return await operations.put(handle, key, sort_key, value, context, w, time_limit)
 
@@ -214,6 +223,7 @@ class Table(Memoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
@@ -222,6 +232,8 @@ class Table(Memoizing, Generic[V, Current]):
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises NotFound for a missing item, and otherwise like `get`.
@@ -229,7 +241,8 @@ class Table(Memoizing, Generic[V, Current]):
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         time_limit = self._time_limit(timeout_ms)
-        found = await self._read_expiry(self._operations, key, sort_key, r, time_limit)
+        handle = self._handle if pr is None else self._with_pr(self._handle, r, pr)
+        found = await self._read_expiry(self._operations, key, sort_key, r, handle.pr, time_limit)
         return found.expires_at
 
     async def touch(
@@ -240,17 +253,20 @@ class Table(Memoizing, Generic[V, Current]):
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
-        An expired item is never revived.
+        An expired item is never revived. But if too few owners are reachable and PR is below R,
+        fallback nodes store the extension, and reads can miss it until they have delivered it.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises InvalidRequest, or Unavailable, after which the expiry may or may not have been
@@ -259,6 +275,8 @@ class Table(Memoizing, Generic[V, Current]):
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
+        if pr is not None:
+            handle = self._with_pr(handle, None, pr)
         return await self._operations.touch(handle, key, sort_key, w, time_limit)
 
     async def get_and_touch(
@@ -269,6 +287,7 @@ class Table(Memoizing, Generic[V, Current]):
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         session: SessionArgument | None = None,
         **unsupported: Never,
@@ -282,6 +301,7 @@ class Table(Memoizing, Generic[V, Current]):
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `session`: a session from `db.session`. The result is then no older than what that session
           has read or written.
@@ -293,6 +313,8 @@ class Table(Memoizing, Generic[V, Current]):
             refuse_options(self.name, EVENTUAL, unsupported)
         handle, time_limit = self._handle._replace(ttl=ttl), self._time_limit(timeout_ms)
         operations = self._operations if session is None else session.instead_of(self._operations)
+        if pr is not None:
+            handle = self._with_pr(handle, None, pr)
         if operations.is_impossible_key(key):
             parse_ttl_ms(ttl)  # a wrong one is refused for any key
             return Item([], b"", NEVER)
@@ -313,18 +335,21 @@ class Table(Memoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         session: SessionArgument | None = None,
         **unsupported: Never,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context.
 
-        Deleting a missing item writes nothing. Raises like `put`.
+        Deleting a missing item writes nothing. Except in an `lww` table, the read needs an owner or
+        a hint even at `pr=0`, and values that it misses survive. Raises like `put`.
 
         `key`: the partition key, as str or bytes.
         `context`: from an earlier read or write of the item. Values written since then survive.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `session`: a session from `db.session`, whose later reads will see this write.
         """
@@ -332,7 +357,10 @@ class Table(Memoizing, Generic[V, Current]):
             refuse_options(self.name, EVENTUAL, unsupported)
         operations = self._operations if session is None else session.instead_of(self._operations)
         time_limit = self._start_deadline(timeout_ms)
-        return await self._delete(operations, key, sort_key, context, w, time_limit)
+        handle = self._delete_handle
+        if pr is not None:
+            handle = self._for_delete(self._with_pr(handle, None, pr))
+        return await self._delete(operations, handle, key, sort_key, context, w, time_limit)
 
     async def update(
         self,
@@ -342,6 +370,7 @@ class Table(Memoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
@@ -350,7 +379,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
-        An update that meets the sibling limit starts again.
+        An update that meets the sibling limit starts again. In an `lww` table, or with
+        `ttl="keep"`, the read needs an owner or a hint even at `pr=0`.
 
         If the write fails, the client library calls `fn` again only if it is certain that the write
         was not applied. If the outcome is unknown, the library resends the same write until the
@@ -363,6 +393,8 @@ class Table(Memoizing, Generic[V, Current]):
           async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `ttl`: the time to live, as for `put`. By default, the new expiry is the later of the item's
@@ -378,9 +410,12 @@ class Table(Memoizing, Generic[V, Current]):
             )
         time_limit, backoff = self._start_deadline(timeout_ms), Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         last_failure: Failure | None = None
+        reads = self._raw_handle if pr is None else self._with_pr(self._raw_handle, r, pr)
+        if self._is_lww or ttl == KEEP:  # The write would replace what the read did not see.
+            reads = reads._replace(pr=require_nonzero(reads.pr))
         while True:
             try:
-                return await self._update_once(key, sort_key, fn, r, w, time_limit, ttl)
+                return await self._update_once(reads, key, sort_key, fn, r, w, time_limit, ttl)
             except OutcomeUnknown:
                 raise
             except DeadlineExceeded as error:
@@ -411,6 +446,7 @@ class Table(Memoizing, Generic[V, Current]):
         limit: int | None = None,
         after: bytes | None = None,
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.Entries[V]":
@@ -427,6 +463,8 @@ class Table(Memoizing, Generic[V, Current]):
         `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
           there.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit of each page; by default the connection's.
 
         Raises InvalidRequest; the iterator raises like `get`.
@@ -435,7 +473,8 @@ class Table(Memoizing, Generic[V, Current]):
             refuse_options(self.name, EVENTUAL, unsupported)
         bounds = {"gt": gt, "ge": ge, "lt": lt, "le": le}
         selection = RangeSelection(key, start, stop, prefix, reverse, after, bounds)
-        return self._entries(selection, limit, r, timeout_ms)
+        handle = self._handle if pr is None else self._with_pr(self._handle, r, pr)
+        return self._entries(handle, selection, limit, r, timeout_ms)
 
     def scan(
         self,
@@ -459,7 +498,7 @@ class Table(Memoizing, Generic[V, Current]):
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
-        return self._entries(RangeSelection(after=after), limit, r, timeout_ms)
+        return self._entries(self._handle, RangeSelection(after=after), limit, r, timeout_ms)
 
     def watch(
         self,
@@ -514,9 +553,14 @@ class Table(Memoizing, Generic[V, Current]):
         return Group(self.name, name, leases, self.watch, **options)
 
     def _entries(
-        self, selection: RangeSelection, limit: int | None, r: int | None, timeout_ms: float | None
+        self,
+        handle: TableHandle,
+        selection: RangeSelection,
+        limit: int | None,
+        r: int | None,
+        timeout_ms: float | None,
     ) -> "lazy.Entries[V]":
-        operations, handle = self._operations, self._handle
+        operations = self._operations
         time_limit = self._time_limit(timeout_ms)
 
         def read(span: KeyRange, page_size: int) -> Coroutine[Any, Any, QueryResponse]:
@@ -534,8 +578,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         return lazy.Counter(self._document(key, options))
 
@@ -543,8 +587,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Return a CRDT set. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         return lazy.Set(self._document(key, options))
 
@@ -552,8 +596,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Return a CRDT map. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         return lazy.Map(self._document(key, options))
 
@@ -563,7 +607,9 @@ class Table(Memoizing, Generic[V, Current]):
                 f"{self.name} has plain values; counters, sets and maps need a `crdt` table"
             )
         timeout_ms = self._default_time_limit.timeout_ms
-        handle = TableHandle(self._handle.table, self.codec, self._handle.strict)
+        handle = TableHandle(
+            self._handle.table, self.codec, self._handle.strict, pr=self._handle.pr
+        )
         return lazy.Document(self._operations, handle, key, timeout_ms, options)
 
     async def batch_get(
@@ -572,6 +618,7 @@ class Table(Memoizing, Generic[V, Current]):
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         **unsupported: Never,
@@ -583,6 +630,8 @@ class Table(Memoizing, Generic[V, Current]):
 
         `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `blocking_repair`: True to wait until W owners have stored each result, as for `get`.
         """
@@ -592,7 +641,9 @@ class Table(Memoizing, Generic[V, Current]):
         handle, time_limit = self._handle, self._time_limit(timeout_ms)
         if blocking_repair is not False:
             handle = handle._replace(blocking_repair=blocking_repair)
-        if self._cached is not None and r is None and blocking_repair is False:
+        if pr is not None:
+            handle = self._with_pr(handle, r, pr)
+        if self._cached is not None and r is None and handle is self._handle:
             found = await self._cached.get_batch(
                 pairs, time_limit.timeout_ms, self._load, self._decode_cached
             )
@@ -648,6 +699,7 @@ class Table(Memoizing, Generic[V, Current]):
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[bytes | DynamoError]:
@@ -658,6 +710,7 @@ class Table(Memoizing, Generic[V, Current]):
 
         `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
 
         Raises InvalidRequest, and deletes nothing, if a key or an option is invalid.
@@ -667,7 +720,10 @@ class Table(Memoizing, Generic[V, Current]):
         timeout_ms = as_timeout_ms(self._time_limit(timeout_ms).timeout_ms)
         self._operations.check_w(self._handle.table, w)  # missing items need no write
         items = self._operations.check_keys(self._handle.table, as_key_pairs(keys))
-        return await delete_in_parts(items, partial(self._delete_batch, w, timeout_ms))
+        handle = self._delete_handle
+        if pr is not None:
+            handle = self._for_delete(self._with_pr(handle, None, pr))
+        return await delete_in_parts(items, partial(self._delete_batch, handle, w, timeout_ms))
 
     def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
@@ -690,7 +746,8 @@ class Table(Memoizing, Generic[V, Current]):
 
     async def _replace_batch(self, writes: list[Write[Any]], timeout_ms: float) -> list[object]:
         """Read each item's context first. With siblings, it must cover every earlier write."""
-        operations, handle = self._operations, self._raw_handle
+        operations = self._operations
+        handle = self._raw_handle if self._is_lww else self._raw_handle._replace(pr=PR_AS_R)
         items = [(write.key, write.sort_key) for write in writes]
         table = operations.place(handle.table, *items[0]).table
         r = table.r_overlapping if table.r_overlapping > table.r and not self._is_lww else None
@@ -720,13 +777,13 @@ class Table(Memoizing, Generic[V, Current]):
     async def _delete(
         self,
         operations: ItemOperations,
+        handle: TableHandle,
         key: Key,
         sort_key: Key,
         context: bytes | None,
         w: int | None,
         time_limit: TimeLimit,
     ) -> bytes:
-        handle = self._raw_handle
         # Without a context, a delete removes only a last-write-wins value.
         if context is None or (context in (b"", "") and not self._is_lww):
             found = await operations.get(handle, key, sort_key, None, time_limit)
@@ -737,14 +794,34 @@ class Table(Memoizing, Generic[V, Current]):
         return await operations.put(handle, key, sort_key, REMOVED, context, w, time_limit)
 
     def _needs_delete(self, found: Item) -> bool:
-        """An emptied document keeps its expiry until it is deleted."""
-        return found.found or (self._documents and covers_values(found.context))
+        """Return whether a tombstone would change anything.
+
+        An emptied document keeps its expiry until it is deleted. Under `lww`, a tombstone also
+        beats the earlier values that a partial read has missed.
+        """
+        if found.found or (self._is_lww and found.partial):
+            return True
+        return self._documents and covers_values(found.context)
+
+    def _with_pr(self, handle: TableHandle, r: object, pr: object) -> TableHandle:
+        """Return a handle with a caller's `pr`. Raises InvalidQuorum."""
+        table = self._operations.place(handle.table, b"-", b"").table
+        is_strict = handle.strict or handle.blocking_repair is not False
+        return handle._replace(pr=parse_pr(table, r, pr, is_strict=is_strict))
+
+    def _for_delete(self, handle: TableHandle) -> TableHandle:
+        """Except under `lww`, a delete removes only what it has read from an owner or a hint."""
+        return handle if self._is_lww else handle._replace(pr=require_nonzero(handle.pr))
 
     async def _delete_batch(
-        self, w: int | None, timeout_ms: float, items: list[tuple[bytes, bytes]]
+        self,
+        handle: TableHandle,
+        w: int | None,
+        timeout_ms: float,
+        items: list[tuple[bytes, bytes]],
     ) -> list[bytes | DynamoError]:
         operations, time_limit = self._operations, self._start_deadline(timeout_ms)
-        found = await operations.get_batch(self._raw_handle, items, None, time_limit)
+        found = await operations.get_batch(handle, items, None, time_limit)
         results: dict[tuple[bytes, bytes], bytes | DynamoError] = {}
         writes: dict[tuple[bytes, bytes], Write] = {}
         for item, each in zip(items, found, strict=True):
@@ -759,7 +836,8 @@ class Table(Memoizing, Generic[V, Current]):
         # These values were beyond the size limit of a batch read.
         if unread := [item for item in items if isinstance(results[item], ValueTooLarge)]:
             calls = [
-                partial(self._delete, operations, *item, None, w, time_limit) for item in unread
+                partial(self._delete, operations, handle, *item, None, w, time_limit)
+                for item in unread
             ]
             results.update(zip(unread, await gather_results(calls, _LARGE_DELETES), strict=True))
         return [*results.values()]
@@ -795,15 +873,18 @@ class Table(Memoizing, Generic[V, Current]):
         else:
             found = [await self._operations.get(handle, *pairs[0], r, time_limit)]
         return [
-            EncodedItem(tuple(each.values), each.context, each._expiry_ms)
+            EncodedItem(tuple(each.values), each.context, each._expiry_ms, each.partial)
             if isinstance(each, Item)
             else each
             for each in found
         ]
 
     def _decode_cached(self, item: EncodedItem) -> Item[V]:
-        payloads, context, expiry_ms = item
-        return Item(self._decode(payloads) if payloads else [], context, expiry_ms)
+        payloads, context, expiry_ms, is_partial = item
+        decoded: Item[V] = Item(self._decode(payloads) if payloads else [], context, expiry_ms)
+        if is_partial:
+            decoded._partial = True
+        return decoded
 
     def _decode_document(self, found: Item | DynamoError) -> Item | DynamoError:
         from dynamo_client.documents import plain_item
@@ -815,6 +896,7 @@ class Table(Memoizing, Generic[V, Current]):
 
     async def _update_once(
         self,
+        reads: TableHandle,
         key: Key,
         sort_key: Key,
         fn: Callable[[Any], Any],
@@ -828,7 +910,7 @@ class Table(Memoizing, Generic[V, Current]):
         id, strict = self._handle.table, self._handle.strict
         handle = TableHandle(id, codec, strict, ttl=ttl, on_written=reported.append)
         # Decoded here, because a session may read stale values first.
-        found = await operations.get(self._raw_handle, key, sort_key, r, time_limit)
+        found = await operations.get(reads, key, sort_key, r, time_limit)
         found.values = decode_values(codec, found.values)
         is_found = found.found  # `fn` may empty the list
         if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
@@ -848,10 +930,14 @@ class Table(Memoizing, Generic[V, Current]):
                 handle = handle._replace(ttl=ExpiresAt(found._expiry_ms))
             elif renewal.may_be_short(found._expiry_ms):
                 renewal.warn_if_short(found._expiry_ms, parse_context(context).stamp)
+        is_partial = found.partial
         del found  # or the garbage collector scans the old values of every update in flight
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)
         expiry_ms = parse_reported_ms(reported[-1]) or self._find_written_expiry_ms(handle.ttl)
-        return Item([value], context, expiry_ms)
+        written: Item = Item([value], context, expiry_ms)
+        if is_partial:
+            written._partial = True
+        return written
 
     def _find_written_expiry_ms(self, ttl: object) -> int:
         """Infer an expiry that was not reported; 0, for unknown, if the write starts a TTL."""
@@ -879,10 +965,11 @@ class Table(Memoizing, Generic[V, Current]):
         key: Key,
         sort_key: Key,
         r: int | None,
+        pr: int,
         time_limit: TimeLimit,
     ) -> Item:
         """Return an undecoded item that is missing or has its expiry. Raises like `get`."""
-        handle = self._handle._replace(codec=RAW, direct=True)
+        handle = self._handle._replace(codec=RAW, direct=True, pr=pr)
         found = await operations.get(handle, key, sort_key, r, time_limit)
         if found and not found._expiry_ms:
             raise build_unread_error()

@@ -46,7 +46,7 @@ _COMMON_CALLS = {
     "with_codec": "open the table again, and pass the codec after its name",
 }
 _LINEARIZABLE = _for_each(
-    "r w blocking_repair session", "omit it: a majority of the owners serves every call"
+    "r pr w blocking_repair session", "omit it: a majority of the owners serves every call"
 )
 
 EVENTUAL = TableKind(

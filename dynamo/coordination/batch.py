@@ -171,10 +171,10 @@ class BatchCoordinator(Component):
         return [self._read_single(batch, index, message) for index in range(len(message.items))]
 
     def _read_single(self, batch: PendingBatch, index: int, message: BatchGet) -> Send:
-        _, _, deadline_ms, epoch, table, items, r, strict, repair = message
+        _, _, deadline_ms, epoch, table, items, r, strict, repair, pr = message
         id = self._track_item(batch, index)
         key, sort_key = items[index]
-        get = Get(GET, id, deadline_ms, epoch, table, key, sort_key, r, strict, repair)
+        get = Get(GET, id, deadline_ms, epoch, table, key, sort_key, r, strict, repair, pr)
         return Send(self._state.me, get)
 
     def _count_stored(

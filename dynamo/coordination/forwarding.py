@@ -19,6 +19,7 @@ from dynamo.coordination.failures import NO_OWNER, OWNER_SILENT, UNREACHABLE
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure
+from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe, FitnessReport
 from dynamo.messages.kv import (
@@ -33,8 +34,9 @@ from dynamo.messages.kv import (
     PutResponse,
     failed,
 )
+from dynamo.messages.registry import Message
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES, V_MERGEABLE_PUTS
+from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES, V_MERGEABLE_PUTS, V_PARTIAL_READS
 from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
@@ -143,7 +145,11 @@ class Forwarder(Component):
             self._increments[id] = _Increment(request, linked)
             return self._probe_next(id, now_ms)
         self._timers.add(now_ms + CHECK_MS, id)
-        return [Send(linked[0], request._replace(id=id))]
+        forwarded: Message = request._replace(id=id)
+        protocol = state.versions.links.get(linked[0], PROTOCOL_MIN)
+        if protocol < V_PARTIAL_READS:
+            forwarded = downgrade_request(forwarded, protocol)
+        return [Send(linked[0], forwarded)]
 
     def next_id(self) -> int:
         """Return an id for a forwarded request. All share it, because `Failed` answers any."""

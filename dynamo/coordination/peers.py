@@ -37,6 +37,8 @@ class Peers:
 
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
+        self.connected_ms: float | None = None
+        """When this node last went from no link to one."""
         self.clocks = ClusterTime()
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()
@@ -71,6 +73,12 @@ class Peers:
         """Mark the peer as disconnected."""
         self.up.discard(node)
         self._waiting_since.pop(node, None)
+
+    def measure_connected_ms(self, now_ms: float) -> float:
+        """Return how long the peers have had to dial this node, since it started or was cut off."""
+        if self.connected_ms is None:
+            self.connected_ms = now_ms
+        return now_ms - self.connected_ms
 
     def record_request(self, node: NodeId, now_ms: float) -> None:
         """Record that a read was sent to the peer."""

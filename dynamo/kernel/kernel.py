@@ -213,6 +213,8 @@ class Kernel:
             return self._finish(now)
         self._scheduler.request_poll()
         if isinstance(event, PeerUp):
+            if not peers.up:
+                peers.connected_ms = now_ms
             peers.linked(event.node)
             self.state.versions.links[event.node] = event.protocol
             self.state.fenced.begin(now.wall_ms)

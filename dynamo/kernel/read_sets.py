@@ -48,6 +48,7 @@ _RESPONSES: Final = frozenset(
         kv.REPLICA_DIGEST,
         kv.PUT_RESPONSE,
         kv.GET_RESPONSE,
+        kv.PARTIAL_GET_RESPONSE,
         batch.REPLICA_RECORDS,
         batch.REPLICA_PUTS_STORED,
         query.REPLICA_RANGE,

@@ -18,6 +18,7 @@ from dynamo.messages.validation import (
     are_optional_bytes,
     are_rows,
 )
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
 
 BATCH_ITEMS_MAX: Final = 1000
@@ -104,6 +105,7 @@ class BatchGet(NamedTuple):
     r: int
     strict: bool = False
     blocking_repair: bool = False
+    pr: int = NO_PR
 
 
 BATCH_GET = declare(
@@ -113,6 +115,7 @@ BATCH_GET = declare(
     from_clients=True,
     permission=READ_BATCH,
     recovery=Recovery.SLOPPY_ONLY,
+    absent=(NO_PR,),
 )
 
 

@@ -4,8 +4,9 @@ A release closes the link on a message with a field that it does not know.
 """
 
 from dynamo.messages.archive import LOG_PAGE, LOG_POSITION, split_stream
-from dynamo.messages.batch import BATCH_RESPONSE, REPLICA_RECORDS
-from dynamo.messages.kv import REPLICA_RECORD, REPLICA_REFUSED
+from dynamo.messages.batch import BATCH_GET, BATCH_RESPONSE, REPLICA_RECORDS
+from dynamo.messages.kv import GET, REPLICA_RECORD, REPLICA_REFUSED
+from dynamo.messages.query import QUERY
 from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.snapshot import SNAPSHOT_PAGE
 from dynamo.messages.strong import STRONG_TOUCH
@@ -13,10 +14,11 @@ from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.causal_history import Dot
 from dynamo.model.keys import is_register_key
 from dynamo.model.types import Actor, ItemKey
-from dynamo.protocol import V_OPTIONAL_FIELDS
+from dynamo.protocol import V_OPTIONAL_FIELDS, V_TOUCH_IDS
 from dynamo.records.codec import decode_record, encode_record, has_stripped_value, has_valid_digest
 from dynamo.records.record import is_stripped
 
+_WITH_PR = (GET, BATCH_GET, QUERY, TOUCH, GET_AND_TOUCH)
 STRIPPED = "the value has expired here; read through a coordinator"
 _ALIAS = "~"
 """Sorts after every node name. Of the dots of one write, readers take the first."""
@@ -32,10 +34,11 @@ def drop_new_fields(message: Message) -> Message:
     return message[: len(spec.types) - len(spec.absent)]
 
 
-def downgrade_request(request: Message) -> Message:
-    """Return a request as the protocols before 16 have it."""
-    is_touch = request[0] in (TOUCH, GET_AND_TOUCH, STRONG_TOUCH)
-    return drop_new_fields(request) if is_touch else request
+def downgrade_request(request: Message, protocol: int) -> Message:
+    """Return a request as a protocol before 18 has it."""
+    if protocol < V_TOUCH_IDS and request[0] in (TOUCH, GET_AND_TOUCH, STRONG_TOUCH):
+        return drop_new_fields(request)
+    return request[:-1] if request[0] in _WITH_PR else request
 
 
 def downgrade_for_client(protocol: int, message: Message) -> Message:

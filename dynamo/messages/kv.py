@@ -28,6 +28,7 @@ from dynamo.messages.validation import (
     check_replica_stored,
 )
 from dynamo.model.keys import ITEM_KEY_BYTES_MIN, TABLE_ID_MAX
+from dynamo.model.pr import NO_PR
 from dynamo.model.table_config import TABLES_MAX
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId, Stamp, TableId
 
@@ -86,9 +87,13 @@ class Get(NamedTuple):
     """Count only owners, even if the table is sloppy."""
     blocking_repair: bool = False
     """Respond only once the result is durable on W owners."""
+    pr: int = NO_PR
+    """See `dynamo.model.pr`. Protocol 18."""
 
 
-GET = declare(Get, 11, from_clients=True, permission=READ_ITEM, recovery=Recovery.SLOPPY_ONLY)
+GET = declare(
+    Get, 11, from_clients=True, permission=READ_ITEM, recovery=Recovery.SLOPPY_ONLY, absent=(NO_PR,)
+)
 EVERY_OWNER = 1 << 16
 """As the `r` of a get in a cluster with regions: read all owners in all of them."""
 
@@ -313,6 +318,8 @@ class GetResponse(NamedTuple):
 
 
 GET_RESPONSE = declare(GetResponse, 31, check=check_get_response, absent=(NOT_REPORTED,))
+PARTIAL_GET_RESPONSE = declare(GetResponse, 640, check=check_get_response)
+"""From fewer owners than the read's quorum. It answers only a request that has a `pr`."""
 
 
 class Failed(NamedTuple):

@@ -2,6 +2,7 @@
 
 Query, QueryKeys ────────────▶ QueryResponse
 ReplicaQuery, RegisterQuery ─▶ ReplicaRange, ReplicaSame or ReplicaRefused
+HintQuery ───────────────────▶ ReplicaRange or ReplicaRefused
 EmptyCheck ──────────────────▶ EmptyCount or ReplicaRefused
 """
 
@@ -16,6 +17,7 @@ from dynamo.messages.strong import version_context
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.messages.validation import are_all, are_records, check_query_response
 from dynamo.model.keys import partition_of_key, table_bounds, table_of_key
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import ItemKey, PartitionId, Stamp, TableId
 from dynamo.records.codec import DIGEST_BYTES
 
@@ -71,6 +73,8 @@ class Query(NamedTuple):
     reverse: bool
     limit: int
     r: int
+    pr: int = NO_PR
+    """See `dynamo.model.pr`; a scan ignores it. Protocol 18."""
 
 
 QUERY = declare(
@@ -80,6 +84,7 @@ QUERY = declare(
     from_clients=True,
     permission=READ_RANGE,
     recovery=Recovery.REFUSE,
+    absent=(NO_PR,),
 )
 
 
@@ -119,6 +124,8 @@ class QueryResponse(NamedTuple):
 
 
 QUERY_RESPONSE = declare(QueryResponse, 71, check=check_query_response, absent=(None,))
+PARTIAL_QUERY_RESPONSE = declare(QueryResponse, 641, check=check_query_response)
+"""From fewer owners than the page's quorum. It answers only a request that has a `pr`."""
 
 
 def collect_expiries(page: QueryResponse) -> Expiries:
@@ -162,6 +169,25 @@ class RegisterQuery(NamedTuple):
 
 
 REGISTER_QUERY = declare(RegisterQuery, 160, check=_check_replica_query)
+
+
+class HintQuery(NamedTuple):
+    """Request a fallback node's first hints in a range. Protocol 18."""
+
+    kind: int
+    id: int
+    after: ItemKey
+    until: ItemKey
+    reverse: bool
+
+
+HINT_QUERY = declare(
+    HintQuery,
+    642,
+    check=lambda raw: _is_key_range(raw[2], raw[3]),
+    epoch_check=True,
+    recovery=Recovery.REFUSE,
+)
 
 
 class EmptyCheck(NamedTuple):

@@ -144,8 +144,9 @@ def parse(raw: tuple[Any, ...]) -> Message:
         is_typed = (*map(type, raw),) in spec.shapes
     if is_typed and (spec.check is None or spec.check(raw)):
         return new_tuple(spec.message_type, raw)
-    if spec.absent and len(raw) + len(spec.absent) == len(spec.types):
-        return parse(raw + spec.absent)
+    missing = len(spec.types) - len(raw)
+    if 0 < missing <= len(spec.absent):
+        return parse(raw + spec.absent[-missing:])
     raise ProtocolViolation(f"malformed {spec.message_type.__name__}")
 
 

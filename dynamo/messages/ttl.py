@@ -5,6 +5,7 @@ from typing import NamedTuple
 from dynamo.errors import Code, Failure
 from dynamo.messages.permissions import WRITE_ITEM
 from dynamo.messages.registry import Recovery, declare
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import TableId
 from dynamo.reasons import Reason
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
@@ -35,11 +36,13 @@ class Touch(NamedTuple):
     """The caller's clock; newer values need a confirmation. 0 extends any value. Protocol 16."""
     confirmed: bytes = b""
     """The `operations` of a `ConfirmTouch`. Protocol 16."""
+    pr: int = NO_PR
+    """See `dynamo.model.pr`. Protocol 18."""
 
 
-_UNSCOPED = 0, b""
+_ABSENT = 0, b"", NO_PR
 TOUCH = declare(
-    Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE, absent=_UNSCOPED
+    Touch, 120, from_clients=True, permission=WRITE_ITEM, recovery=Recovery.REFUSE, absent=_ABSENT
 )
 
 
@@ -61,6 +64,7 @@ class GetAndTouch(NamedTuple):
     r: int
     stamp: int = 0
     confirmed: bytes = b""
+    pr: int = NO_PR
 
 
 # Write access includes read access.
@@ -70,14 +74,14 @@ GET_AND_TOUCH = declare(
     from_clients=True,
     permission=WRITE_ITEM,
     recovery=Recovery.REFUSE,
-    absent=_UNSCOPED,
+    absent=_ABSENT,
 )
 NO_GET_AND_TOUCH = Failure(Code.INVALID_REQUEST, "get_and_touch needs a node with protocol 15")
 """Not sent by nodes. The client reacts to it with a touch and a get."""
 
 
 class TouchResponse(NamedTuple):
-    """If `found`, the extension is durable on W owners. Otherwise the item is absent or expires
+    """If `found`, the extension is durable on W nodes. Otherwise the item is absent or expires
     within the clock skew."""
 
     kind: int

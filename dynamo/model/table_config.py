@@ -46,6 +46,7 @@ _OMITTED_DEFAULTS: dict[str, object] = {
     "quorum": "local",
     "target": (),
     "codec": None,
+    "pr": None,
 }
 """Omitting them keeps an epoch's bytes equal to those of protocol 9."""
 
@@ -92,6 +93,11 @@ class TableConfig:
     codec: CodecName | None = None
     """`msgpack`, `json` or `raw`: the encoding of the values, which clients, the CLI and the
     console then use. Changing it converts nothing. If unset, each client chooses."""
+    pr: int | None = None
+    """How many of a sloppy read's R answers must come from owners or their hints, at most R.
+    Lowering it keeps reads available through more failures, during which they may miss writes. At
+    0, an item without a reachable owner may read as missing. A new table gets 1, and one that is
+    older than this setting needs all R until it is altered."""
 
     def __hash__(self) -> int:
         """Each epoch hashes all tables several times, so this avoids the other fields."""
@@ -104,6 +110,8 @@ class TableConfig:
         if self.is_strong:
             for letter in "rw":
                 object.__setattr__(self, letter, self.n // 2 + 1)
+        if self.pr is not None:  # It follows a change of R or `sloppy`.
+            object.__setattr__(self, "pr", min(self.pr, self.r) if self.uses_fallbacks else None)
 
     def _apply_regions(self) -> None:
         """Derive N: the replicas of one region, or of all if the table is global."""
@@ -130,6 +138,11 @@ class TableConfig:
     def is_global(self) -> bool:
         """Whether its quorums are majorities of the owners in all regions."""
         return self.conflict_rule == "strong" or self.quorum == "global"
+
+    @property
+    def uses_fallbacks(self) -> bool:
+        """Whether its quorums are sloppy."""
+        return self.sloppy and not self.is_strong
 
     @property
     def is_settling(self) -> bool:
@@ -201,6 +214,8 @@ class TableConfig:
             raise ConfigError(f"{path}.w", f"W={self.w} is above N={self.n}; lower W or raise N")
         check_choice(f"{path}.conflict_rule", self.conflict_rule, get_args(ConflictRule))
         check_boolean(f"{path}.sloppy", self.sloppy)
+        if self.pr is not None:
+            check_integer(f"{path}.pr", self.pr, 0)
         check_choice(f"{path}.compression", self.compression, get_args(Compression))
         check_choice(f"{path}.quorum", self.quorum, get_args(QuorumScope))
         if self.quorum == "global" and not self.regions:

@@ -30,6 +30,10 @@ class ReadResult(Protocol):
     def found(self) -> bool:
         """Whether the item has a live value."""
 
+    @property
+    def partial(self) -> bool:
+        """Whether fewer than R owners answered."""
+
 
 T = TypeVar("T", bound=ReadResult)
 
@@ -43,10 +47,13 @@ async def catch_up(
 ) -> T:
     """Return `result` if it is fresh enough, or else the first `reread(r)` that is.
 
+    `reread` must count only owners and their hints, whatever the PR of the first read was.
     Raises QuorumNotReached if time runs out, and what `reread` raises.
     """
     pause_ms = 0.0  # the first reread asks more replicas, so it need not wait
-    while not check.takes(result.context, found=result.found):
+    is_partial = result.partial
+    while not check.takes(result.context, found=result.found, is_partial=is_partial):
+        is_partial = False
         if left_ms() <= 2 * pause_ms:
             raise check.failure.error()
         await scheduler.back_off(pause_ms)

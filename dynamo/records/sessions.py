@@ -271,8 +271,11 @@ class SessionReadCheck:
         """Why no result was recent enough."""
         return BEHIND_REGION if self._session.visits.has_moved(self._table) else BEHIND
 
-    def takes(self, context: bytes, *, found: bool) -> bool:
-        """Return whether the result is recent enough. If so, record it; otherwise advance `r`."""
+    def takes(self, context: bytes, *, found: bool, is_partial: bool = False) -> bool:
+        """Return whether the result is recent enough. If so, record it; otherwise advance `r`.
+
+        A partial result overlaps no write quorum, so only its context can prove that.
+        """
         if (altered := self._session.find_altered(self._table)) is not None:
             self._set_table(altered)
             return self._repeat()  # The result may come from the old region or the new one.
@@ -283,6 +286,8 @@ class SessionReadCheck:
         )
         # A missing value needs the overlapping quorum: a smaller one may have missed a touch.
         is_proven = (found or seen.gone) and (self._trusts_quorum or not self._is_evicted)
+        if is_partial and (self._is_evicted or not (is_proven and _shows(context, found, seen))):
+            return self._repeat()
         if _shows(context, found, seen) and (
             is_proven or (overlaps_writes and self._trusts_quorum)
         ):

@@ -92,7 +92,12 @@ class HomeRouter:
         self._timers.add(now_ms + CHECK_MS, partial(self._check, id))
         state.metrics.forwards += 1
         return [
-            Send(owner, downgrade_request(message) if state.protocol < V_TOUCH_IDS else message)
+            Send(
+                owner,
+                downgrade_request(message, state.protocol)
+                if state.protocol < V_TOUCH_IDS
+                else message,
+            )
         ]
 
     def is_proposer(self, key: ItemKey, now_ms: float) -> bool:

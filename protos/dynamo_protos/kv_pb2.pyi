@@ -160,6 +160,7 @@ class GetRequest(_message.Message):
     STRICT_FIELD_NUMBER: _builtins.int
     BLOCKING_REPAIR_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -179,6 +180,10 @@ class GetRequest(_message.Message):
     """A session token, for read-your-writes and monotonic reads at any R. Set it to empty to start a
     session, then pass the `session` of the latest response. Any node accepts it.
     """
+    pr: _builtins.int
+    """How many of the R answers must come from owners or their hints, 0 to R; not set: the table's
+    PR, or R if `r` is set. Below R, it needs a sloppy quorum.
+    """
     def __init__(
         self,
         *,
@@ -189,15 +194,20 @@ class GetRequest(_message.Message):
         strict: _builtins.bool = ...,
         blocking_repair: _builtins.bool = ...,
         session: _builtins.bytes | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "r", b"r", "session", b"session"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_session", b"_session", "pr", b"pr", "r", b"r", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "key", b"key", "r", b"r", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "key", b"key", "pr", b"pr", "r", b"r", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
     @_typing.overload
@@ -215,6 +225,7 @@ class GetResponse(_message.Message):
     FIELDS_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item has a value."""
     context: _builtins.bytes
@@ -227,6 +238,8 @@ class GetResponse(_message.Message):
     """When the last value expires, in ms since 1970; 0 if it never does. It is -1 if the read went
     through a node that is older than 0.4.0.
     """
+    partial: _builtins.bool
+    """Fewer than R owners answered, so the result may lack acknowledged writes."""
     @_builtins.property
     def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The live values. More than one means concurrent writes (siblings): merge them and write the
@@ -246,10 +259,11 @@ class GetResponse(_message.Message):
         fields: _abc.Iterable[Global___Field] | None = ...,
         session: _builtins.bytes = ...,
         expires_ms: _builtins.int = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "expires_ms", b"expires_ms", "fields", b"fields", "found", b"found", "session", b"session", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["context", b"context", "expires_ms", b"expires_ms", "fields", b"fields", "found", b"found", "partial", b"partial", "session", b"session", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -629,6 +643,7 @@ class DeleteRequest(_message.Message):
     OPERATION_ID_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -645,6 +660,10 @@ class DeleteRequest(_message.Message):
     """As in PutRequest."""
     session: _builtins.bytes
     """As in GetRequest."""
+    pr: _builtins.int
+    """As in GetRequest, for the read of a delete without a context. In a `siblings` or `crdt` table
+    it is at least 1, because the delete removes only what it has read.
+    """
     def __init__(
         self,
         *,
@@ -656,15 +675,20 @@ class DeleteRequest(_message.Message):
         operation_id: _builtins.str = ...,
         strict: _builtins.bool = ...,
         session: _builtins.bytes | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_w", b"_w", "pr", b"pr", "session", b"session", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_w", b"_w", "context", b"context", "key", b"key", "operation_id", b"operation_id", "pr", b"pr", "session", b"session", "sort_key", b"sort_key", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload
@@ -713,6 +737,7 @@ class QueryRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     R_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -731,6 +756,8 @@ class QueryRequest(_message.Message):
     """Resume after this cursor, from an earlier page of the same query."""
     r: _builtins.int
     """As in GetRequest. Must not be set for strong tables, which always read a majority."""
+    pr: _builtins.int
+    """As in GetRequest, but hints do not count as owners."""
     def __init__(
         self,
         *,
@@ -743,15 +770,20 @@ class QueryRequest(_message.Message):
         limit: _builtins.int = ...,
         after: _builtins.bytes = ...,
         r: _builtins.int | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_stop", b"_stop", "r", b"r", "stop", b"stop"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_stop", b"_stop", "pr", b"pr", "r", b"r", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_stop", b"_stop", "after", b"after", "key", b"key", "limit", b"limit", "prefix", b"prefix", "r", b"r", "reverse", b"reverse", "start", b"start", "stop", b"stop", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_stop", b"_stop", "after", b"after", "key", b"key", "limit", b"limit", "pr", b"pr", "prefix", b"prefix", "r", b"r", "reverse", b"reverse", "start", b"start", "stop", b"stop", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
     _WhichOneofReturnType__stop: _TypeAlias = _typing.Literal["stop"]  # noqa: Y015
     _WhichOneofArgType__stop: _TypeAlias = _typing.Literal["_stop", b"_stop"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
     @_typing.overload
@@ -799,8 +831,11 @@ class ItemsPage(_message.Message):
 
     ITEMS_FIELD_NUMBER: _builtins.int
     CURSOR_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
     cursor: _builtins.bytes
     """The opaque position of the next page, valid for the cluster's lifetime; empty at the end."""
+    partial: _builtins.bool
+    """As in GetResponse; never set in a Scan."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Entry]:
         """The items in order. An empty page does not mean the end."""
@@ -810,10 +845,11 @@ class ItemsPage(_message.Message):
         *,
         items: _abc.Iterable[Global___Entry] | None = ...,
         cursor: _builtins.bytes = ...,
+        partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "items", b"items"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "items", b"items", "partial", b"partial"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -943,6 +979,7 @@ class BatchGetRequest(_message.Message):
     STRICT_FIELD_NUMBER: _builtins.int
     BLOCKING_REPAIR_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     r: _builtins.int
@@ -952,6 +989,8 @@ class BatchGetRequest(_message.Message):
     blocking_repair: _builtins.bool
     """As in GetRequest."""
     session: _builtins.bytes
+    """As in GetRequest."""
+    pr: _builtins.int
     """As in GetRequest."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___ItemName]:
@@ -966,15 +1005,20 @@ class BatchGetRequest(_message.Message):
         strict: _builtins.bool = ...,
         blocking_repair: _builtins.bool = ...,
         session: _builtins.bytes | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "r", b"r", "session", b"session"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_session", b"_session", "pr", b"pr", "r", b"r", "session", b"session"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "items", b"items", "r", b"r", "session", b"session", "strict", b"strict", "table", b"table"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_r", b"_r", "_session", b"_session", "blocking_repair", b"blocking_repair", "items", b"items", "pr", b"pr", "r", b"r", "session", b"session", "strict", b"strict", "table", b"table"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
     _WhichOneofArgType__r: _TypeAlias = _typing.Literal["_r", b"_r"]  # noqa: Y015
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__r) -> _WhichOneofReturnType__r | None: ...
     @_typing.overload
@@ -1222,6 +1266,7 @@ class BatchDeleteRequest(_message.Message):
     W_FIELD_NUMBER: _builtins.int
     STRICT_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     w: _builtins.int
@@ -1230,6 +1275,8 @@ class BatchDeleteRequest(_message.Message):
     """As in PutRequest."""
     session: _builtins.bytes
     """As in GetRequest."""
+    pr: _builtins.int
+    """As in DeleteRequest, for each item."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___BatchDeleteItem]:
         """The items to delete."""
@@ -1242,15 +1289,20 @@ class BatchDeleteRequest(_message.Message):
         w: _builtins.int | None = ...,
         strict: _builtins.bool = ...,
         session: _builtins.bytes | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "session", b"session", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_w", b"_w", "pr", b"pr", "session", b"session", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_w", b"_w", "items", b"items", "session", b"session", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_w", b"_w", "items", b"items", "pr", b"pr", "session", b"session", "strict", b"strict", "table", b"table", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload
@@ -1363,6 +1415,7 @@ class TouchRequest(_message.Message):
     RETURN_ITEM_FIELD_NUMBER: _builtins.int
     STARTED_MS_FIELD_NUMBER: _builtins.int
     CONFIRMATION_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     table: _builtins.str
     """The table's name."""
     key: _builtins.bytes
@@ -1372,7 +1425,7 @@ class TouchRequest(_message.Message):
     ttl_ms: _builtins.int
     """The minimum remaining TTL; values as in PutRequest."""
     w: _builtins.int
-    """How many owners must store the new expiry durably, 1 to N; not set: the table's W."""
+    """How many replicas must store the new expiry durably, 1 to N; not set: the table's W."""
     session: _builtins.bytes
     """As in GetRequest."""
     return_item: _builtins.bool
@@ -1383,6 +1436,8 @@ class TouchRequest(_message.Message):
     """
     confirmation: _builtins.bytes
     """The `confirmation` from the previous response."""
+    pr: _builtins.int
+    """As in GetRequest. Below R, fallback nodes store the new expiry if too few owners can."""
     def __init__(
         self,
         *,
@@ -1395,17 +1450,22 @@ class TouchRequest(_message.Message):
         return_item: _builtins.bool = ...,
         started_ms: _builtins.int = ...,
         confirmation: _builtins.bytes = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "pr", b"pr", "session", b"session", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "confirmation", b"confirmation", "key", b"key", "return_item", b"return_item", "session", b"session", "sort_key", b"sort_key", "started_ms", b"started_ms", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pr", b"_pr", "_session", b"_session", "_ttl_ms", b"_ttl_ms", "_w", b"_w", "confirmation", b"confirmation", "key", b"key", "pr", b"pr", "return_item", b"return_item", "session", b"session", "sort_key", b"sort_key", "started_ms", b"started_ms", "table", b"table", "ttl_ms", b"ttl_ms", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__session: _TypeAlias = _typing.Literal["session"]  # noqa: Y015
     _WhichOneofArgType__session: _TypeAlias = _typing.Literal["_session", b"_session"]  # noqa: Y015
     _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
     _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
     _WhichOneofReturnType__w: _TypeAlias = _typing.Literal["w"]  # noqa: Y015
     _WhichOneofArgType__w: _TypeAlias = _typing.Literal["_w", b"_w"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__session) -> _WhichOneofReturnType__session | None: ...
     @_typing.overload

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x64ynamo_protos/tables.proto\x12\tdynamo.v1\"\xa9\x03\n\x0bTableFields\x12\x0e\n\x01n\x18\x01 \x01(\rH\x00\x88\x01\x01\x12\x0e\n\x01r\x18\x02 \x01(\rH\x01\x88\x01\x01\x12\x0e\n\x01w\x18\x03 \x01(\rH\x02\x88\x01\x01\x12\x1a\n\rconflict_rule\x18\x04 \x01(\tH\x03\x88\x01\x01\x12\x13\n\x06sloppy\x18\x05 \x01(\x08H\x04\x88\x01\x01\x12\x1c\n\x0fvalue_bytes_max\x18\x06 \x01(\rH\x05\x88\x01\x01\x12\x19\n\x0csiblings_max\x18\x07 \x01(\rH\x06\x88\x01\x01\x12\x10\n\x03ttl\x18\x08 \x01(\tH\x07\x88\x01\x01\x12\x18\n\x0b\x63ompression\x18\t \x01(\tH\x08\x88\x01\x01\x12*\n\x07regions\x18\n \x03(\x0b\x32\x19.dynamo.v1.RegionReplicas\x12\x13\n\x06quorum\x18\x0b \x01(\tH\t\x88\x01\x01\x12\x12\n\x05\x63odec\x18\x0c \x01(\tH\n\x88\x01\x01\x42\x04\n\x02_nB\x04\n\x02_rB\x04\n\x02_wB\x10\n\x0e_conflict_ruleB\t\n\x07_sloppyB\x12\n\x10_value_bytes_maxB\x0f\n\r_siblings_maxB\x06\n\x04_ttlB\x0e\n\x0c_compressionB\t\n\x07_quorumB\x08\n\x06_codec\"2\n\x0eRegionReplicas\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"B\n\nTableOrder\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x06\x66ields\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.TableFields\"l\n\x05Table\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\r\x12&\n\x06\x66ields\x18\x03 \x01(\x0b\x32\x16.dynamo.v1.TableFields\x12\x10\n\x08settling\x18\x04 \x01(\x08\x12\x0f\n\x07warning\x18\x05 \x01(\t\",\n\x10\x44ropTableRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\r\"\x13\n\x11\x44ropTableResponse\"\x13\n\x11ListTablesRequest\"6\n\x12ListTablesResponse\x12 \n\x06tables\x18\x01 \x03(\x0b\x32\x10.dynamo.v1.Table\"$\n\x14\x44\x65scribeTableRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x18\n\x16\x44\x65scribeClusterRequest\"^\n\x12\x43lusterDescription\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0f\n\x07regions\x18\x02 \x03(\t\x12)\n\x07members\x18\x03 \x03(\x0b\x32\x18.dynamo.v1.ClusterMember\"V\n\rClusterMember\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x03 \x01(\t\x12\x11\n\treachable\x18\x04 \x01(\x08\x32\x89\x03\n\x06Tables\x12\x31\n\x06\x43reate\x12\x15.dynamo.v1.TableOrder\x1a\x10.dynamo.v1.Table\x12\x30\n\x05\x41lter\x12\x15.dynamo.v1.TableOrder\x1a\x10.dynamo.v1.Table\x12\x41\n\x04\x44rop\x12\x1b.dynamo.v1.DropTableRequest\x1a\x1c.dynamo.v1.DropTableResponse\x12\x43\n\x04List\x12\x1c.dynamo.v1.ListTablesRequest\x1a\x1d.dynamo.v1.ListTablesResponse\x12=\n\x08\x44\x65scribe\x12\x1f.dynamo.v1.DescribeTableRequest\x1a\x10.dynamo.v1.Table\x12S\n\x0f\x44\x65scribeCluster\x12!.dynamo.v1.DescribeClusterRequest\x1a\x1d.dynamo.v1.ClusterDescriptionB1\n\tdynamo.v1B\x10TablesOuterClassZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x64ynamo_protos/tables.proto\x12\tdynamo.v1\"\xc1\x03\n\x0bTableFields\x12\x0e\n\x01n\x18\x01 \x01(\rH\x00\x88\x01\x01\x12\x0e\n\x01r\x18\x02 \x01(\rH\x01\x88\x01\x01\x12\x0e\n\x01w\x18\x03 \x01(\rH\x02\x88\x01\x01\x12\x1a\n\rconflict_rule\x18\x04 \x01(\tH\x03\x88\x01\x01\x12\x13\n\x06sloppy\x18\x05 \x01(\x08H\x04\x88\x01\x01\x12\x1c\n\x0fvalue_bytes_max\x18\x06 \x01(\rH\x05\x88\x01\x01\x12\x19\n\x0csiblings_max\x18\x07 \x01(\rH\x06\x88\x01\x01\x12\x10\n\x03ttl\x18\x08 \x01(\tH\x07\x88\x01\x01\x12\x18\n\x0b\x63ompression\x18\t \x01(\tH\x08\x88\x01\x01\x12*\n\x07regions\x18\n \x03(\x0b\x32\x19.dynamo.v1.RegionReplicas\x12\x13\n\x06quorum\x18\x0b \x01(\tH\t\x88\x01\x01\x12\x12\n\x05\x63odec\x18\x0c \x01(\tH\n\x88\x01\x01\x12\x0f\n\x02pr\x18\r \x01(\rH\x0b\x88\x01\x01\x42\x04\n\x02_nB\x04\n\x02_rB\x04\n\x02_wB\x10\n\x0e_conflict_ruleB\t\n\x07_sloppyB\x12\n\x10_value_bytes_maxB\x0f\n\r_siblings_maxB\x06\n\x04_ttlB\x0e\n\x0c_compressionB\t\n\x07_quorumB\x08\n\x06_codecB\x05\n\x03_pr\"2\n\x0eRegionReplicas\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"B\n\nTableOrder\x12\x0c\n\x04name\x18\x01 \x01(\t\x12&\n\x06\x66ields\x18\x02 \x01(\x0b\x32\x16.dynamo.v1.TableFields\"l\n\x05Table\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\r\x12&\n\x06\x66ields\x18\x03 \x01(\x0b\x32\x16.dynamo.v1.TableFields\x12\x10\n\x08settling\x18\x04 \x01(\x08\x12\x0f\n\x07warning\x18\x05 \x01(\t\",\n\x10\x44ropTableRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\r\"\x13\n\x11\x44ropTableResponse\"\x13\n\x11ListTablesRequest\"6\n\x12ListTablesResponse\x12 \n\x06tables\x18\x01 \x03(\x0b\x32\x10.dynamo.v1.Table\"$\n\x14\x44\x65scribeTableRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x18\n\x16\x44\x65scribeClusterRequest\"^\n\x12\x43lusterDescription\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0f\n\x07regions\x18\x02 \x03(\t\x12)\n\x07members\x18\x03 \x03(\x0b\x32\x18.dynamo.v1.ClusterMember\"V\n\rClusterMember\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x03 \x01(\t\x12\x11\n\treachable\x18\x04 \x01(\x08\x32\x89\x03\n\x06Tables\x12\x31\n\x06\x43reate\x12\x15.dynamo.v1.TableOrder\x1a\x10.dynamo.v1.Table\x12\x30\n\x05\x41lter\x12\x15.dynamo.v1.TableOrder\x1a\x10.dynamo.v1.Table\x12\x41\n\x04\x44rop\x12\x1b.dynamo.v1.DropTableRequest\x1a\x1c.dynamo.v1.DropTableResponse\x12\x43\n\x04List\x12\x1c.dynamo.v1.ListTablesRequest\x1a\x1d.dynamo.v1.ListTablesResponse\x12=\n\x08\x44\x65scribe\x12\x1f.dynamo.v1.DescribeTableRequest\x1a\x10.dynamo.v1.Table\x12S\n\x0f\x44\x65scribeCluster\x12!.dynamo.v1.DescribeClusterRequest\x1a\x1d.dynamo.v1.ClusterDescriptionB1\n\tdynamo.v1B\x10TablesOuterClassZ\x12\x64ynamo-kv/dynamov1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,29 +33,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\tdynamo.v1B\020TablesOuterClassZ\022dynamo-kv/dynamov1'
   _globals['_TABLEFIELDS']._serialized_start=42
-  _globals['_TABLEFIELDS']._serialized_end=467
-  _globals['_REGIONREPLICAS']._serialized_start=469
-  _globals['_REGIONREPLICAS']._serialized_end=519
-  _globals['_TABLEORDER']._serialized_start=521
-  _globals['_TABLEORDER']._serialized_end=587
-  _globals['_TABLE']._serialized_start=589
-  _globals['_TABLE']._serialized_end=697
-  _globals['_DROPTABLEREQUEST']._serialized_start=699
-  _globals['_DROPTABLEREQUEST']._serialized_end=743
-  _globals['_DROPTABLERESPONSE']._serialized_start=745
-  _globals['_DROPTABLERESPONSE']._serialized_end=764
-  _globals['_LISTTABLESREQUEST']._serialized_start=766
-  _globals['_LISTTABLESREQUEST']._serialized_end=785
-  _globals['_LISTTABLESRESPONSE']._serialized_start=787
-  _globals['_LISTTABLESRESPONSE']._serialized_end=841
-  _globals['_DESCRIBETABLEREQUEST']._serialized_start=843
-  _globals['_DESCRIBETABLEREQUEST']._serialized_end=879
-  _globals['_DESCRIBECLUSTERREQUEST']._serialized_start=881
-  _globals['_DESCRIBECLUSTERREQUEST']._serialized_end=905
-  _globals['_CLUSTERDESCRIPTION']._serialized_start=907
-  _globals['_CLUSTERDESCRIPTION']._serialized_end=1001
-  _globals['_CLUSTERMEMBER']._serialized_start=1003
-  _globals['_CLUSTERMEMBER']._serialized_end=1089
-  _globals['_TABLES']._serialized_start=1092
-  _globals['_TABLES']._serialized_end=1485
+  _globals['_TABLEFIELDS']._serialized_end=491
+  _globals['_REGIONREPLICAS']._serialized_start=493
+  _globals['_REGIONREPLICAS']._serialized_end=543
+  _globals['_TABLEORDER']._serialized_start=545
+  _globals['_TABLEORDER']._serialized_end=611
+  _globals['_TABLE']._serialized_start=613
+  _globals['_TABLE']._serialized_end=721
+  _globals['_DROPTABLEREQUEST']._serialized_start=723
+  _globals['_DROPTABLEREQUEST']._serialized_end=767
+  _globals['_DROPTABLERESPONSE']._serialized_start=769
+  _globals['_DROPTABLERESPONSE']._serialized_end=788
+  _globals['_LISTTABLESREQUEST']._serialized_start=790
+  _globals['_LISTTABLESREQUEST']._serialized_end=809
+  _globals['_LISTTABLESRESPONSE']._serialized_start=811
+  _globals['_LISTTABLESRESPONSE']._serialized_end=865
+  _globals['_DESCRIBETABLEREQUEST']._serialized_start=867
+  _globals['_DESCRIBETABLEREQUEST']._serialized_end=903
+  _globals['_DESCRIBECLUSTERREQUEST']._serialized_start=905
+  _globals['_DESCRIBECLUSTERREQUEST']._serialized_end=929
+  _globals['_CLUSTERDESCRIPTION']._serialized_start=931
+  _globals['_CLUSTERDESCRIPTION']._serialized_end=1025
+  _globals['_CLUSTERMEMBER']._serialized_start=1027
+  _globals['_CLUSTERMEMBER']._serialized_end=1113
+  _globals['_TABLES']._serialized_start=1116
+  _globals['_TABLES']._serialized_end=1509
 # @@protoc_insertion_point(module_scope)

@@ -42,6 +42,7 @@ class TableFields(_message.Message):
     REGIONS_FIELD_NUMBER: _builtins.int
     QUORUM_FIELD_NUMBER: _builtins.int
     CODEC_FIELD_NUMBER: _builtins.int
+    PR_FIELD_NUMBER: _builtins.int
     n: _builtins.int
     """The number of replicas of each item."""
     r: _builtins.int
@@ -68,6 +69,10 @@ class TableFields(_message.Message):
     """`msgpack`, `json` or `raw`: the encoding of the values, which the Python client, the CLI and
     the console then use. Nodes do not check it. Empty for none.
     """
+    pr: _builtins.int
+    """How many of a sloppy read's R answers must come from owners. Create defaults to 1. A table
+    without it needs all R.
+    """
     @_builtins.property
     def regions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegionReplicas]:
         """The replicas in each region, home first. Create defaults to the node's own region; Alter keeps
@@ -89,10 +94,11 @@ class TableFields(_message.Message):
         regions: _abc.Iterable[Global___RegionReplicas] | None = ...,
         quorum: _builtins.str | None = ...,
         codec: _builtins.str | None = ...,
+        pr: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_pr", b"_pr", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "pr", b"pr", "quorum", b"quorum", "r", b"r", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "quorum", b"quorum", "r", b"r", "regions", b"regions", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_codec", b"_codec", "_compression", b"_compression", "_conflict_rule", b"_conflict_rule", "_n", b"_n", "_pr", b"_pr", "_quorum", b"_quorum", "_r", b"_r", "_siblings_max", b"_siblings_max", "_sloppy", b"_sloppy", "_ttl", b"_ttl", "_value_bytes_max", b"_value_bytes_max", "_w", b"_w", "codec", b"codec", "compression", b"compression", "conflict_rule", b"conflict_rule", "n", b"n", "pr", b"pr", "quorum", b"quorum", "r", b"r", "regions", b"regions", "siblings_max", b"siblings_max", "sloppy", b"sloppy", "ttl", b"ttl", "value_bytes_max", b"value_bytes_max", "w", b"w"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__codec: _TypeAlias = _typing.Literal["codec"]  # noqa: Y015
     _WhichOneofArgType__codec: _TypeAlias = _typing.Literal["_codec", b"_codec"]  # noqa: Y015
@@ -102,6 +108,8 @@ class TableFields(_message.Message):
     _WhichOneofArgType__conflict_rule: _TypeAlias = _typing.Literal["_conflict_rule", b"_conflict_rule"]  # noqa: Y015
     _WhichOneofReturnType__n: _TypeAlias = _typing.Literal["n"]  # noqa: Y015
     _WhichOneofArgType__n: _TypeAlias = _typing.Literal["_n", b"_n"]  # noqa: Y015
+    _WhichOneofReturnType__pr: _TypeAlias = _typing.Literal["pr"]  # noqa: Y015
+    _WhichOneofArgType__pr: _TypeAlias = _typing.Literal["_pr", b"_pr"]  # noqa: Y015
     _WhichOneofReturnType__quorum: _TypeAlias = _typing.Literal["quorum"]  # noqa: Y015
     _WhichOneofArgType__quorum: _TypeAlias = _typing.Literal["_quorum", b"_quorum"]  # noqa: Y015
     _WhichOneofReturnType__r: _TypeAlias = _typing.Literal["r"]  # noqa: Y015
@@ -124,6 +132,8 @@ class TableFields(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__conflict_rule) -> _WhichOneofReturnType__conflict_rule | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__n) -> _WhichOneofReturnType__n | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pr) -> _WhichOneofReturnType__pr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__quorum) -> _WhichOneofReturnType__quorum | None: ...
     @_typing.overload

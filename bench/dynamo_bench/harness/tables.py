@@ -31,6 +31,8 @@ class TableTemplate(NamedTuple):
             unused.append("compression")
         if self.config.codec is None:  # and 0.3.0 this one
             unused.append("codec")
+        if self.config.pr is None:  # and 0.9.0 this one
+            unused.append("pr")
         return {
             name: each for name, each in settings.items() if name not in ("name", "id", *unused)
         }

@@ -262,8 +262,9 @@ def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
     for table in router.view.tables.values():
         value = {**get_settings(table), "regions": dict(table.regions)}
         value["quorum"] = "global" if table.is_global else "local"
-        if table.codec is None:
-            del value["codec"]
+        for name in ("codec", "pr"):
+            if value[name] is None:
+                del value[name]
         if not table.regions:
             del value["regions"], value["quorum"]
         elif previous := _find_previous_regions(table, router.view.ring):

@@ -14,6 +14,7 @@ from dynamo.crdt.entries import (
     has_address,
 )
 from dynamo.errors import InvalidRequest, Unavailable
+from dynamo.model.pr import parse_pr, require_nonzero
 from dynamo.records.codec import decode_document_value
 from dynamo_client._requests.handles import TableHandle, TimeLimit
 from dynamo_client._requests.item_operations import ItemOperations
@@ -32,6 +33,7 @@ class Options(TypedDict, total=False):
 
     sort_key: str | bytes
     r: int
+    pr: int
     w: int
     timeout_ms: float
     ttl: Ttl
@@ -49,6 +51,9 @@ class DocumentAccess(Protocol):
 
     async def read(self) -> Item:
         """Return all entries."""
+
+    async def read_to_remove(self) -> Item:
+        """Like `read`, but from at least one owner or hint. Otherwise nothing could be removed."""
 
     async def add(self, entry: Entry) -> None:
         """Add an entry."""
@@ -78,14 +83,24 @@ class Document:
             known = ", ".join(Options.__annotations__)
             raise InvalidRequest(f"unknown option {min(unknown)}; the options are {known}")
         self._operations, self._key, self.codec = operations, key, handle.codec
-        self._handle = TableHandle(handle.table, CHANGES, handle.strict)
+        pr = handle.pr
+        if options.get("pr") is not None:
+            table = operations.place(handle.table, b"-", b"").table
+            pr = parse_pr(table, options.get("r"), options["pr"], is_strict=handle.strict)
+        self._handle = TableHandle(handle.table, CHANGES, handle.strict, pr=pr)
         self._ttl = options.get("ttl")
         self._sort_key = options.get("sort_key", b"")
         self._r, self._w = options.get("r"), options.get("w")
         self._timeout_ms = options.get("timeout_ms", timeout_ms)
 
     async def read(self) -> Item:
-        return await self._read(TimeLimit(self._timeout_ms))
+        time_limit = TimeLimit(self._timeout_ms)
+        return await self._operations.get(
+            self._handle, self._key, self._sort_key, self._r, time_limit
+        )
+
+    async def read_to_remove(self) -> Item:
+        return await self._read_to_remove(TimeLimit(self._timeout_ms))
 
     def read_blocking(self) -> Any:
         """Like `read`, without a coroutine. None means that nothing was sent."""
@@ -112,7 +127,7 @@ class Document:
         operations, prefix = self._operations, removal.where()
         deadline_ms = operations.deadline_ms(self._timeout_ms)
         while True:
-            found = await self._read(TimeLimit(0.0, deadline_ms))
+            found = await self._read_to_remove(TimeLimit(0.0, deadline_ms))
             if not _has_entries(found, prefix):
                 return
             # Keep time for a new read: the only node with the observed entries may have failed.
@@ -127,8 +142,10 @@ class Document:
                     raise
             await asyncio.sleep(PAUSE_MS / 1000)
 
-    def _read(self, time_limit: TimeLimit) -> Awaitable[Item]:
-        return self._operations.get(self._handle, self._key, self._sort_key, self._r, time_limit)
+    def _read_to_remove(self, time_limit: TimeLimit) -> Awaitable[Item]:
+        table, codec, strict = self._handle[:3]
+        handle = TableHandle(table, codec, strict, pr=require_nonzero(self._handle.pr))
+        return self._operations.get(handle, self._key, self._sort_key, self._r, time_limit)
 
     def _write(
         self, changes: Sequence[Change], observed: Item | None, time_limit: TimeLimit
@@ -156,8 +173,10 @@ class ChangeBuffer:
     async def read(self) -> Item:
         """Return the entries as of the first read, without the buffered changes."""
         if self._observed is None:
-            self._observed = await self._document.read()
+            self._observed = await self._document.read_to_remove()
         return self._observed
+
+    read_to_remove = read
 
     async def add(self, entry: Entry) -> None:
         encode_change(entry)  # validates it

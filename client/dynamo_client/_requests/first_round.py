@@ -24,7 +24,7 @@ from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import V_FITNESS_PROBES, V_READ_TIMEOUTS, V_TOUCH_IDS
+from dynamo.protocol import V_FITNESS_PROBES, V_PARTIAL_READS, V_READ_TIMEOUTS
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS
 from dynamo_client._cluster.peer import Peer
@@ -191,7 +191,9 @@ class FirstRound:
         head = kind, self._id, int(left_ms - MARGIN_MS), self._router.view.ring.epoch
         wait_ms = calls.compute_probe_delay_ms(left_ms)
         until_ms = now_ms + wait_ms if wait_ms < left_ms else deadline_ms
-        request = downgrade_request(head + fields) if link.version < V_TOUCH_IDS else head + fields
+        request = head + fields
+        if link.version < V_PARTIAL_READS:
+            request = downgrade_request(request, link.version)
         response = _parse(self._exchange([link], request, (), until_ms))
         if response is None or response[0] == FAILED:
             return None

@@ -47,7 +47,7 @@ class Gets(Requests):
             # Clients never write records, so a blocking repair needs a coordinator.
             repair = as_flag("blocking_repair", handle.blocking_repair)
             place = self.place(handle.table, key, sort_key, handle.strict)
-            return await get_from_coordinator(self, place, handle.codec, r, deadline_ms, repair)
+            return await get_from_coordinator(self, place, handle, r, deadline_ms, repair)
         if self._clock.may_have_paused(calls.now_ms()):
             await self.router.wait_for_clock(deadline_ms)
         if self.local_reads is not None:
@@ -137,5 +137,5 @@ class Gets(Requests):
             raise failure.error()
         item = await get_from_all_owners(self, handle, place, r, deadline_ms)
         if item is None:  # this client cannot reach R owners; perhaps a node can
-            return await get_from_coordinator(self, place, handle.codec, r, deadline_ms)
+            return await get_from_coordinator(self, place, handle, r, deadline_ms)
         return item

@@ -9,14 +9,13 @@ from dynamo_client._requests.base import Requests
 from dynamo_client._requests.handles import ItemLocation, TableHandle
 from dynamo_client._requests.quorum_read import AllOwnersRead
 from dynamo_client._requests.read_results import resolve_read, resolve_response
-from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 
 
 async def get_from_coordinator(
     requests: Requests,
     place: ItemLocation,
-    codec: Codec,
+    handle: TableHandle,
     r: object,
     deadline_ms: float,
     repair: bool = False,
@@ -24,9 +23,9 @@ async def get_from_coordinator(
     """With `repair`, the coordinator first makes the result durable on W owners."""
     quorum = as_quorum("R", r, place.table)
     wire_r = 0 if r is None else quorum  # the table may be altered before it is answered
-    body = (place.table.id, place.key, place.sort_key, wire_r, place.strict, repair)
+    body = (place.table.id, place.key, place.sort_key, wire_r, place.strict, repair, handle.pr)
     response = await requests.ask_coordinator(GET, body, place, quorum, deadline_ms)
-    return resolve_response(requests.router, codec, response)
+    return resolve_response(requests.router, handle.codec, response)
 
 
 async def get_from_all_owners(

@@ -5,6 +5,7 @@ Unvalidated arguments are typed `object` or `Any`; see `arguments`.
 
 from typing import Any, Final, Literal, NamedTuple, get_args
 
+from dynamo.model.pr import PR_AS_R
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import PartitionId, TableId
 from dynamo_client.codecs import Codec
@@ -40,6 +41,8 @@ class TableHandle(NamedTuple):
     """A function that a put calls with the `expires_ms` of its acknowledgement."""
     has_merge: bool = False
     """Whether a merge function resolves the siblings, so that a put may add more of them."""
+    pr: int = PR_AS_R
+    """See `dynamo.model.pr`. Only a caller that can use a partial result sets it."""
 
 
 class TimeLimit(NamedTuple):

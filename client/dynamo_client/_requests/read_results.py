@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.messages.kv import REPAIR_REQUEST
+from dynamo.messages.kv import PARTIAL_GET_RESPONSE, REPAIR_REQUEST
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value, decode_record, encode_context, live_payloads
@@ -65,7 +65,10 @@ def resolve_response(router: Router, codec: Codec, response: Any) -> Item:
     """Decode the siblings that a coordinator has merged."""
     router.clock.observe(response.stamp, router.calls.now_ms())
     values = [decode_value(codec, payload) for payload in response.payloads]
-    return Item(values, response.context, parse_reported_ms(response.expires_ms))
+    item: Item = Item(values, response.context, parse_reported_ms(response.expires_ms))
+    if response[0] == PARTIAL_GET_RESPONSE:
+        item._partial = True
+    return item
 
 
 def _build_from_record(

@@ -71,6 +71,7 @@ class EncodedItem(NamedTuple):
     """A strong item's version, or another's context."""
     expiry_ms: int
     """0 if it is unknown."""
+    is_partial: bool = False
 
 
 class CacheEntry(NamedTuple):

@@ -196,7 +196,7 @@ class CachedReads:
         until_ms = deadline_ms if r is None else self._find_halfway_ms(deadline_ms)
         found = await _load_all(load, names, r, until_ms)
         for (name, item), slot, mark in zip(found.items(), slots, marks, strict=True):
-            if isinstance(item, EncodedItem):
+            if isinstance(item, EncodedItem) and not item.is_partial:
                 left_ms = item.expiry_ms - started_ms if item.payloads else inf
                 if (age_ms := min(self._cache._max_age_ms, left_ms)) > 0:
                     ends = started_s + age_ms / 1000, started_ms + age_ms, suspensions

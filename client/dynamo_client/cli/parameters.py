@@ -13,6 +13,10 @@ Blind = Annotated[
 Strict = Annotated[
     bool, typer.Option("--strict", help="Use only the key's owners, not fallback nodes.")
 ]
+OwnerQuorum = Annotated[
+    int | None,
+    typer.Option("--pr", metavar="PR", help="How many of the R answers must come from owners."),
+]
 ReadQuorum = Annotated[
     int | None, typer.Option("--r", metavar="R", help="Replicas that must respond.")
 ]

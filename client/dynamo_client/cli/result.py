@@ -65,3 +65,11 @@ def build_page(
 def touch_result(target: Target, found: bool) -> CommandResult:
     report = {**target.as_json(), "found": found}
     return CommandResult(DONE, report, ["touched"]) if found else not_found(target, report)
+
+
+def note_partial(result: CommandResult, *, is_partial: bool) -> CommandResult:
+    """Say in a result that it rests on a read of fewer than R owners."""
+    if not is_partial:
+        return result
+    note = "partial read: too few owners answered, so it may have missed acknowledged writes"
+    return result._replace(json={**result.json, "partial": True}, notes=(*result.notes, note))

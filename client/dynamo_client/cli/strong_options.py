@@ -11,7 +11,7 @@ from dynamo_client.database import Database
 
 
 def check_quorum(db: Database, table: str | TableModel, option: str, quorum: int | None) -> None:
-    """Raise InvalidQuorum unless `--r` or `--w` is absent, or is the majority that is used."""
+    """Raise InvalidQuorum unless the option is absent, or is the majority that is used."""
     if isinstance(table, str):
         name, stored = table, table
     else:

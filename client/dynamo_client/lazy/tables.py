@@ -249,6 +249,7 @@ class _DeferredContext:
 class _LazyDocument:
     waiting: Sequence[Change] = ()
     read = forward(Document.read)
+    read_to_remove = forward(Document.read_to_remove)
     add = forward(Document.add)
     remove = forward(Document.remove)
     change = forward(Document.change)

@@ -6,7 +6,7 @@ from typing import Any, Generic, Self
 
 from dynamo.codecs.codec import V
 from dynamo.errors import InvalidRequest
-from dynamo.messages.query import Expiries, QueryResponse
+from dynamo.messages.query import PARTIAL_QUERY_RESPONSE, Expiries, QueryResponse
 from dynamo.model.keys import parse_keys_of_item
 from dynamo.model.ranges import KeyRange, RangeScan, encode_cursor
 from dynamo.model.types import ItemKey
@@ -24,6 +24,11 @@ ReadPage = Callable[[KeyRange, int], Coroutine[Any, Any, QueryResponse]]
 """(key range, item limit) -> the range's first page. Raises DynamoError."""
 
 
+class _PartialEntry(Entry[V]):
+    __slots__ = ()
+    _partial = True
+
+
 class Entries(Generic[V]):
     """An asynchronous iterator for one consumer. It can be resumed after an error."""
 
@@ -39,6 +44,8 @@ class Entries(Generic[V]):
         if limit is not None and (not is_integer(limit) or limit < 1):
             raise InvalidRequest(f"limit must be a positive integer or None, got {limit!r}")
         self._read, self._decode, self._is_wide = read, decode, is_wide
+        self.partial = False
+        """Whether a page so far came from fewer than R owners, and so may lack items."""
         self._unread: RangeScan | None = scan
         self._remaining = limit or NO_LIMIT
         self._is_limited = limit is not None
@@ -78,10 +85,17 @@ class Entries(Generic[V]):
         """Buffer the next item; return False at the end. Raises DynamoError."""
         while self._remaining and not self._buffer and self._unread is not None:
             items, self._expiries, self._unread = await read_next(
-                self._read, self._unread, min(self._remaining, NO_LIMIT), is_wide=self._is_wide
+                self._read_page, self._unread, min(self._remaining, NO_LIMIT), is_wide=self._is_wide
             )
             self._buffer.extend(items)
         return self.ready
+
+    async def _read_page(self, span: KeyRange, limit: int) -> QueryResponse:
+        page = await self._read(span, limit)
+        if page.kind == PARTIAL_QUERY_RESPONSE:
+            self.partial = True
+            self._entry_type = _PartialEntry
+        return page
 
     def take(self) -> Entry[V]:
         """Return the next buffered item. Raises CannotDecode, which skips that item."""

@@ -84,6 +84,11 @@ class _ChangeIterator(Generic[T]):
 class Entries(_EntryIterator[Entry[V]]):
     """A table's items in key order."""
 
+    @property
+    def partial(self) -> bool:
+        """Whether a page so far came from fewer than R owners, and so may lack items."""
+        return self._source.partial
+
 
 class StrongEntries(_EntryIterator[StrongEntry[V]]):
     """A strong table's items in key order."""

@@ -124,6 +124,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         w: int | None = None,
         timeout_ms: float | None = None,
         ttl: Ttl = None,
@@ -132,7 +133,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Replace an item's siblings with the result of `fn`, which runs in the calling thread.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
-        An update that meets the sibling limit starts again.
+        An update that meets the sibling limit starts again. In an `lww` table, or with
+        `ttl="keep"`, the read needs an owner or a hint even at `pr=0`.
 
         If the write fails, the client library calls `fn` again only if it is certain that the write
         was not applied. If the outcome is unknown, the library resends the same write until the
@@ -144,6 +146,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
           KEEP, nothing is written and the item is returned as it was read.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `ttl`: the time to live, as for `put`. By default, the new expiry is the later of the item's
@@ -160,6 +164,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
                 callback,
                 sort_key=sort_key,
                 r=r,
+                pr=pr,
                 w=w,
                 timeout_ms=timeout_ms,
                 ttl=ttl,
@@ -181,6 +186,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         session: Session | None = None,
@@ -191,6 +197,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `blocking_repair`: True to wait until W owners have stored the result. With R + W > N, no
           later read with this option then returns anything older.
@@ -203,6 +211,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         if (
             table._has_local_gets
             and r is None
+            and pr is None
             and blocking_repair is False
             and session is None
             and not unsupported
@@ -212,6 +221,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         if (
             table._get_blocking is not None
             and not unsupported
+            and pr is None
             and timeout_ms is None
             and blocking_repair is False
             and session is None
@@ -224,6 +234,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
                 key,
                 sort_key=sort_key,
                 r=r,
+                pr=pr,
                 timeout_ms=timeout_ms,
                 blocking_repair=blocking_repair,
                 session=None if session is None else session._session,
@@ -286,6 +297,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> datetime | None:
@@ -294,13 +306,17 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises NotFound for a missing item, and otherwise like `get`.
         """
         connection, table = self._binding.resolve()
         return connection.run(
-            table.expires_at(key, sort_key=sort_key, r=r, timeout_ms=timeout_ms, **unsupported)
+            table.expires_at(
+                key, sort_key=sort_key, r=r, pr=pr, timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def touch(
@@ -311,17 +327,20 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> bool:
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
-        An expired item is never revived.
+        An expired item is never revived. But if too few owners are reachable and PR is below R,
+        fallback nodes store the extension, and reads can miss it until they have delivered it.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
         Raises InvalidRequest, or Unavailable, after which the expiry may or may not have been
@@ -329,7 +348,9 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """
         connection, table = self._binding.resolve()
         return connection.run(
-            table.touch(key, ttl=ttl, sort_key=sort_key, w=w, timeout_ms=timeout_ms, **unsupported)
+            table.touch(
+                key, ttl=ttl, sort_key=sort_key, w=w, pr=pr, timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def get_and_touch(
@@ -340,6 +361,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         ttl: Ttl = None,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         session: Session | None = None,
         **unsupported: Never,
@@ -353,6 +375,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `session`: a session from `db.session`. The result is then no older than what that session
           has read or written.
@@ -367,6 +390,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
                 ttl=ttl,
                 sort_key=sort_key,
                 w=w,
+                pr=pr,
                 timeout_ms=timeout_ms,
                 session=None if session is None else session._session,
                 **unsupported,
@@ -381,18 +405,21 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         *,
         sort_key: Key = b"",
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         session: Session | None = None,
         **unsupported: Never,
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context.
 
-        Deleting a missing item writes nothing. Raises like `put`.
+        Deleting a missing item writes nothing. Except in an `lww` table, the read needs an owner or
+        a hint even at `pr=0`, and values that it misses survive. Raises like `put`.
 
         `key`: the partition key, as str or bytes.
         `context`: from an earlier read or write of the item. Values written since then survive.
         `sort_key`: selects one of the items that share the key; empty by default.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `session`: a session from `db.session`, whose later reads will see this write.
         """
@@ -403,6 +430,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
                 context,
                 sort_key=sort_key,
                 w=w,
+                pr=pr,
                 timeout_ms=timeout_ms,
                 session=None if session is None else session._session,
                 **unsupported,
@@ -425,6 +453,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         limit: int | None = None,
         after: bytes | None = None,
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> "lazy.Entries[V]":
@@ -441,6 +470,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `after`: the `cursor` of an earlier iterator with the same arguments, to continue from
           there.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit of each page; by default the connection's.
 
         Raises InvalidRequest; the iterator raises like `get`.
@@ -462,6 +493,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
                 limit=limit,
                 after=after,
                 r=r,
+                pr=pr,
                 timeout_ms=timeout_ms,
                 **unsupported,
             ),
@@ -550,8 +582,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         from dynamo_client.sync.documents import Counter
 
@@ -561,8 +593,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Return a CRDT set. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         from dynamo_client.sync.documents import Set
 
@@ -572,8 +604,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Return a CRDT map. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
-        `options`: `sort_key`, `r`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They apply
-          to every operation on the returned object. Each change restarts the TTL of the whole item.
+        `options`: `sort_key`, `r`, `pr`, `w`, `timeout_ms` and `ttl`, as for `get` and `put`. They
+          apply to every operation on the returned object. Each change restarts the item's TTL.
         """
         from dynamo_client.sync.documents import Map
 
@@ -585,6 +617,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         r: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         blocking_repair: bool = False,
         **unsupported: Never,
@@ -596,6 +629,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
 
         `keys`: up to 1,000 keys or (key, sort key) pairs. The results have the same order.
         `r`: how many replicas must answer; by default the table's R.
+        `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
+          you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `blocking_repair`: True to wait until W owners have stored each result, as for `get`.
         """
@@ -604,6 +639,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
             table.batch_get(
                 as_list("keys", keys),
                 r=r,
+                pr=pr,
                 timeout_ms=timeout_ms,
                 blocking_repair=blocking_repair,
                 **unsupported,
@@ -641,6 +677,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         keys: Iterable[Key | tuple[Key, Key]],
         *,
         w: int | None = None,
+        pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
     ) -> list[bytes | DynamoError]:
@@ -651,13 +688,16 @@ class Table(BlockingMemoizing, Generic[V, Current]):
 
         `keys`: any number of keys or (key, sort key) pairs. The results have the same order.
         `w`: how many replicas must store the write; by default the table's W.
+        `pr`: how many owners must answer its read; by default the table's PR.
         `timeout_ms`: the time limit for each 1,000 items; by default the connection's.
 
         Raises InvalidRequest, and deletes nothing, if a key or an option is invalid.
         """
         connection, table = self._binding.resolve()
         return connection.run(
-            table.batch_delete(as_list("keys", keys), w=w, timeout_ms=timeout_ms, **unsupported)
+            table.batch_delete(
+                as_list("keys", keys), w=w, pr=pr, timeout_ms=timeout_ms, **unsupported
+            )
         )
 
     def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":

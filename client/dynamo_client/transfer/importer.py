@@ -145,7 +145,8 @@ class TableWriter:
 
     async def _write_siblings(self, row: Row) -> None:
         table = self._db.table(self._config.name, RAW)
-        found = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
+        r = self._db.view().table(table.name).r  # An explicit R rules out a partial read.
+        found = await table.get(row.key, sort_key=row.sort_key, r=r, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, found.values):
             self._report.unchanged += 1
             return

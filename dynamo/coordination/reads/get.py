@@ -6,7 +6,7 @@ the records differed. A replica that is rebuilding does not count, and one that 
 
 `begin`, `answered` and `_respond` are that algorithm. The rare cases are named steps:
 
-    too few owners answer               `PendingGet.add_fallbacks`: read the hints of other nodes
+    too few owners answer               sloppy_read: fallback nodes answer in their place
     an owner is slow or catching up     further_reads: ask another one
     the caller wants blocking repair    `_write_back`
 
@@ -22,17 +22,26 @@ from dynamo.coordination.failures import (
     quorum_error_code,
     read_failure,
 )
+from dynamo.coordination.peers import SUSPECT_AFTER_MS
 from dynamo.coordination.reads.further_reads import await_current, hedge, prefer_current
 from dynamo.coordination.reads.pending_get import PendingGet
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.reads.shared_records import SHARED_BYTES_MIN, SharedRecords
+from dynamo.coordination.reads.sloppy_read import SloppyRead
 from dynamo.coordination.request_ids import DURABLE_GETS, GETS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.non_owner import HintStore
 from dynamo.errors import Code, CorruptData
 from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.factories import replica_put
-from dynamo.messages.kv import EVERY_OWNER, GET_RESPONSE, Get, GetResponse, failed
+from dynamo.messages.kv import (
+    EVERY_OWNER,
+    GET_RESPONSE,
+    PARTIAL_GET_RESPONSE,
+    Get,
+    GetResponse,
+    failed,
+)
 from dynamo.model.load import READ
 from dynamo.model.types import Instant, NodeId, Stamp
 from dynamo.ports import CORRUPT
@@ -86,7 +95,9 @@ class GetCoordinator(Component):
             return []
         self._state.peers.answered(node, now_ms - get.sent_ms.get(node, get.started_ms))
         get.read.answer(node, record)
-        return self._respond(get, now_ms) if get.read.reached else []
+        if get.read.reached:
+            return self._respond(get, now_ms)
+        return [] if get.sloppy is None else self._proceed(get, now_ms)
 
     def _respond(self, get: PendingGet, now_ms: float) -> list[Decision]:
         """Merge the R records, respond, and request read repair if they differ."""
@@ -110,8 +121,10 @@ class GetCoordinator(Component):
         stamp = Stamp(seen.stamp)
         expires_ms = find_last_expiry_ms(record) if payloads else 0
         response = GetResponse(GET_RESPONSE, get.request.id, payloads, context, stamp, expires_ms)
-        differs = behind or get.is_damaged
-        if differs and (not get.has_fallbacks or state.me in get.list_owners(state)):
+        sloppy = get.sloppy
+        if sloppy is not None and sloppy.report_partial(get.read):
+            response = response._replace(kind=PARTIAL_GET_RESPONSE)
+        if (behind or get.is_damaged) and (sloppy is None or state.me in sloppy.owners):
             return [Send(get.source, response), NeedsRepair(get.key)]
         return [Send(get.source, response)]
 
@@ -155,8 +168,8 @@ class GetCoordinator(Component):
         for id in self._hedges.due(now_ms):
             if (get := self._open.get(id)) is not None and not get.read.reached:
                 decisions += hedge(self._state, self._hints, get, self._hedges, now_ms)
-            if get is not None and get.read.reached:
-                decisions += self._respond(get, now_ms)
+            if get is not None and (get.read.reached or get.sloppy is not None):
+                decisions += self._proceed(get, now_ms)
         for id in self._deadlines.due(now_ms):
             if (get := self._open.get(id)) is not None and get.read.reached:
                 decisions += self._respond(get, now_ms)
@@ -234,12 +247,28 @@ class GetCoordinator(Component):
         if get.read.reached:
             return self._respond(get, now_ms)
         missing = get.read.select(get.candidates)
+        if get.sloppy is not None and get.sloppy.is_relaxed:
+            return self._proceed_relaxed(get, get.sloppy, missing, now_ms)
         if missing <= len(get.candidates):
             return get.ask(self._state.peers, missing, now_ms)
         if not get.may_add_fallbacks:
             return self._fail(get, quorum_error_code(get.read.causes), now_ms)
         get.add_fallbacks(self._state, self._hints, now_ms)
         return self._proceed(get, now_ms)
+
+    def _proceed_relaxed(
+        self, get: PendingGet, sloppy: SloppyRead, missing: int, now_ms: float
+    ) -> list[Decision]:
+        """Look for R owners or hints among all candidates, and only then settle for PR."""
+        requests = get.ask(self._state.peers, min(missing, len(get.candidates)), now_ms)
+        if get.candidates:
+            return requests
+        if sloppy.conclude(get.read, now_ms):
+            return requests + self._respond(get, now_ms)
+        if not get.read.pending:
+            return self._fail(get, quorum_error_code(get.read.causes), now_ms)
+        self._hedges.add(now_ms + SUSPECT_AFTER_MS + 1, get.id)  # a fallback node may fall silent
+        return requests
 
     def _holders(self, get: PendingGet, behind: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the responders that hold the merged record durably.
@@ -284,6 +313,8 @@ class GetCoordinator(Component):
     ) -> list[Decision]:
         self._close(get, now_ms, has_failed=True)
         self._state.metrics.get_failed.observe(now_ms - get.started_ms)
+        if code is Code.QUORUM_NOT_REACHED and get.sloppy is not None:
+            message = get.sloppy.suggest_remedy()
         return [Send(get.source, failed(get.request.id, read_failure(get.read, code, message)))]
 
     def _close(self, get: PendingGet, now_ms: float, *, has_failed: bool) -> None:

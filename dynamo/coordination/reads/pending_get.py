@@ -3,6 +3,7 @@
 from dynamo.component import Decision
 from dynamo.coordination.peers import Peers
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.reads.sloppy_read import SloppyRead
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import HintStore
 from dynamo.errors import CorruptData
@@ -11,6 +12,7 @@ from dynamo.messages.kv import REPLICA_GET, Get, ReplicaGet
 from dynamo.model.keys import partition_of_key
 from dynamo.model.load import Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.ports import NO_HINT
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.ring.quorums import OwnerQuorum
 
@@ -20,7 +22,8 @@ class PendingGet:
     """The id of the requests to the replicas."""
     local: bytes | None = None
     may_add_fallbacks: bool = False
-    has_fallbacks: bool = False
+    sloppy: SloppyRead | None = None
+    """Set once fallback nodes are candidates."""
     is_hedged: bool = False
     is_damaged: bool = False
     shares_record: bool = False
@@ -57,22 +60,26 @@ class PendingGet:
         return state.owners(partition_of_key(self.key), state.tables[self.request.table])
 
     def add_fallbacks(self, state: CoordinatorState, hints: HintStore, now_ms: float) -> None:
-        """Let the fallbacks of a sloppy table answer for owners. Only one with a hint counts."""
+        """Let the fallbacks of a sloppy table answer for owners."""
         if not self.may_add_fallbacks:
             return
         self.may_add_fallbacks = False
-        self.has_fallbacks = True
-        order = state.fallbacks(partition_of_key(self.key), state.tables[self.request.table])
+        request = self.request
+        table = state.tables[request.table]
+        self.sloppy = SloppyRead(
+            state, partition_of_key(self.key), table, self.read.quorum, request.r, request.pr
+        )
+        order = self.sloppy.fallbacks
         self.read.quorum = self.read.quorum.with_fallbacks(order)
         self.candidates += state.peers.by_preference([at for at in order if at != state.me], now_ms)
+        if state.me not in order:
+            return
         try:
-            hint = hints.held(self.key, self.list_owners(state)) if state.me in order else None
+            self.local = hints.held(self.key, self.sloppy.owners)
         except CorruptData:
             return
-        if hint is not None:
-            self.local = hint
-            self.read.ask(state.me)
-            self.read.answer(state.me, hint)
+        self.read.ask(state.me)
+        self.read.count(state.me, self.local, NO_HINT if self.local is None else "")
 
     def describe_wait(self, now_ms: float, *, has_failed: bool) -> Wait:
         """Name the replicas that took at least half of the time; a hedge may have been quick."""

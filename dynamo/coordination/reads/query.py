@@ -3,9 +3,11 @@
     Query -> local copy -> R-1 others: `same` or their records -> merge -> QueryResponse
                                                                     └─▶ read repair
 
-Any node can coordinate. Only owners count, even on a sloppy table, because a fallback has hints for
-only some items of a range. No state is kept between pages, so the next page may use another node or
+Any node can coordinate. No state is kept between pages, so the next page may use another node or
 ring (design/requests.md#queries-and-scans).
+
+With too few owners, a query also merges the hints of the fallback nodes (`sloppy_read`). These
+never count towards PR, because they have only some items of the range. A scan needs R owners.
 
 In a strong table the replicas vote on each item. If the first majority disagrees, the remaining
 owners are asked; what is still unresolved then is left to the caller
@@ -34,16 +36,20 @@ from dynamo.coordination.reads.pages import (
     tally_votes,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.coordination.reads.sloppy_read import SloppyRead
 from dynamo.coordination.request_ids import QUERIES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Disconnect, Send, Source
 from dynamo.messages.kv import REPAIR_REQUEST, RepairRequest, failed
 from dynamo.messages.query import (
+    HINT_QUERY,
+    PARTIAL_QUERY_RESPONSE,
     QUERY,
     QUERY_RESPONSE,
     REGISTER_QUERY,
     REPLICA_QUERY,
+    HintQuery,
     Query,
     QueryKeys,
     QueryResponse,
@@ -60,7 +66,8 @@ from dynamo.model.load import Wait
 from dynamo.model.outliers import compute_slow_ms
 from dynamo.model.ranges import KeyRange, cut_to_partition_key
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
-from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_QUERIES
+from dynamo.ports import NO_HINT
+from dynamo.protocol import PROTOCOL_MIN, V_PARTIAL_READS, V_REGISTER_QUERIES
 from dynamo.util.timers import TimerWheel
 
 PAGE_BYTES_MAX = 1 << 20
@@ -94,6 +101,8 @@ class _PendingQuery:
         """R if the read is partial (`freshness`)."""
         self.tiebreak_until_ms: float | None = None
         """Set once a strong page has a majority of answers and waits for more."""
+        self.sloppy: SloppyRead | None = None
+        """Set once the owners are too few."""
 
 
 class QueryCoordinator(Component):
@@ -190,6 +199,8 @@ class QueryCoordinator(Component):
                 decisions += self._finish(id, query, now_ms)
             elif now_ms >= query.deadline_ms:
                 decisions += self._fail(id, Code.DEADLINE_EXCEEDED, now_ms)
+            elif query.sloppy is not None:
+                decisions += self._await_fallbacks(id, query, query.sloppy, now_ms)
             elif query.candidates:
                 hedges = query.candidates[: query.read.quorum.hedge_width]
                 self._schedule_hedge(id, hedges, now_ms)
@@ -252,16 +263,53 @@ class QueryCoordinator(Component):
         """Read from as many candidates as the quorum lacks, or fail if there are too few."""
         missing = query.read.select(query.candidates)
         if missing > len(query.candidates):
-            return self._fail(id, quorum_error_code(query.read.causes), now_ms)
+            return self._turn_to_fallbacks(id, query, now_ms)
         if missing > 1 and query.candidates[:1] == [self._state.me]:
             missing = 1  # Read locally first, so that peers can be sent its digest.
         return [self._ask(id, query, now_ms) for _ in range(missing)]
 
-    def _ask(self, id: int, query: _PendingQuery, now_ms: float) -> Send:
-        node, request = query.candidates.pop(0), query.request
+    def _turn_to_fallbacks(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
+        """Ask the remaining owners and all fallback nodes, if PR allows for that."""
+        state = self._state
+        request = query.request
+        table = state.tables[table_of_key(request.after)]
+        if not table.uses_fallbacks or _reaches_end_of_partition(query):
+            return self._fail(id, quorum_error_code(query.read.causes), now_ms)
+        partition = partition_of_key(request.after)
+        sloppy = SloppyRead(state, partition, table, query.read.quorum, request.r, request.pr)
+        query.sloppy = sloppy
+        if not sloppy.is_relaxed:
+            return self._fail(id, quorum_error_code(query.read.causes), now_ms)
+        requests: list[Decision] = [self._ask(id, query, now_ms) for _ in tuple(query.candidates)]
+        for node in sloppy.fallbacks:
+            if node == state.me or self._can_read_hints(node):
+                self._record_request(query, node, now_ms)
+                requests.append(Send(node, HintQuery(HINT_QUERY, id, *query.key_range)))
+        return requests + self._await_fallbacks(id, query, sloppy, now_ms)
+
+    def _await_fallbacks(
+        self, id: int, query: _PendingQuery, sloppy: SloppyRead, now_ms: float
+    ) -> list[Decision]:
+        if sloppy.conclude(query.read, now_ms):
+            return self._finish(id, query, now_ms)
+        if not query.read.pending:
+            return self._fail(id, quorum_error_code(query.read.causes), now_ms)
+        self._schedule_hedge(id, query.read.pending, now_ms)  # a fallback node may fall silent
+        return []
+
+    def _can_read_hints(self, node: NodeId) -> bool:
+        state = self._state
+        protocol = state.versions.links.get(node, PROTOCOL_MIN)
+        return node in state.peers.up and protocol >= V_PARTIAL_READS
+
+    def _record_request(self, query: _PendingQuery, node: NodeId, now_ms: float) -> None:
         query.read.ask(node)
         if node != self._state.me:
             self._state.peers.record_request(node, now_ms)
+
+    def _ask(self, id: int, query: _PendingQuery, now_ms: float) -> Send:
+        node, request = query.candidates.pop(0), query.request
+        self._record_request(query, node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
         fields = (id, *query.key_range, query.replica_limit, known)
         if self._state.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
@@ -297,12 +345,14 @@ class QueryCoordinator(Component):
         if node != self._state.me:
             self._state.peers.note_latency(node, now_ms - query.started_ms)
         query.answers.append((node, answer))
-        query.read.answer(node, None)
+        query.read.count(node, None, "" if node in query.owners else NO_HINT)
         return self._proceed(id, query, now_ms)
 
     def _proceed(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision]:
         if query.read.reached:
             return self._finish(id, query, now_ms)
+        if query.sloppy is not None:
+            return self._await_fallbacks(id, query, query.sloppy, now_ms)
         return self._ask_more(id, query, now_ms)
 
     def _extend_read(self, id: int, query: _PendingQuery, now_ms: float) -> list[Decision] | None:
@@ -339,6 +389,9 @@ class QueryCoordinator(Component):
             return self._read_full_page(id, now_ms)
         self._close(id, state.metrics.query_ok, now_ms)
         response = QueryResponse(QUERY_RESPONSE, request.id, items, upto, Stamp(stamp), expiries)
+        if query.sloppy is not None and query.sloppy.report_partial(query.read):
+            # No read repair: most items differ only because the fallback nodes lack them.
+            return [Send(query.source, response._replace(kind=PARTIAL_QUERY_RESPONSE))]
         sent = self._send_page(query, response, now_ms)
         if state.me in query.owners:
             return [*sent, *map(NeedsRepair, page.differing)]
@@ -426,6 +479,8 @@ class QueryCoordinator(Component):
     def _fail(self, id: int, code: Code, now_ms: float, message: str = "") -> list[Decision]:
         query = self._open[id]
         self._close(id, self._state.metrics.query_failed, now_ms)
+        if code is Code.QUORUM_NOT_REACHED and query.sloppy is not None:
+            message = query.sloppy.suggest_remedy()
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]
 

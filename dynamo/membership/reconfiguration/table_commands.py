@@ -33,6 +33,7 @@ from dynamo.membership.reconfiguration.system_replication import (
 from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.admin.commands import CreateTable, DropTable, TableCommand
 from dynamo.model.placements import count_in, count_owners
+from dynamo.model.pr import DEFAULT_PR, check_given_pr
 from dynamo.model.schema import Options, Schema
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
@@ -41,6 +42,7 @@ from dynamo.protocol import (
     V_COMPRESSION,
     V_CONTINUATIONS,
     V_DROP_IN_CHANGE,
+    V_PARTIAL_READS,
     V_RESIZE,
     V_REVISIONS,
     V_SHADOWED_TABLES,
@@ -81,6 +83,12 @@ def plan_table_command(
             raise InvalidRequest("codec needs protocol 12; run `dynamo upgrade finalize` first")
         if is_internal(name):
             raise InvalidRequest("transactional tables always use msgpack; omit codec")
+    given = dict(options)
+    if protocol < V_PARTIAL_READS:
+        if options.get("pr") is not None:
+            raise InvalidRequest("pr needs protocol 18; run `dynamo upgrade finalize` first")
+    elif isinstance(command, CreateTable):
+        options.setdefault("pr", DEFAULT_PR)
     if topology.ring.regions:
         schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
     elif protocol >= V_RESIZE:
@@ -91,6 +99,8 @@ def plan_table_command(
             raise InvalidRequest(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
+    if "pr" in given:
+        _check_pr(schema.table(name), given)
     if isinstance(command, DropTable) and protocol >= V_SHADOWED_TABLES:
         schema = schema.with_shadowed(name)
     if topology.is_changing_ring and isinstance(command, CreateTable):
@@ -133,6 +143,13 @@ def _fits(options: Options, ring: Ring) -> bool:
     except InvalidRequest:
         return False
     return type(n := options.get("n")) is not int or n <= ring.holders
+
+
+def _check_pr(table: TableConfig, given: Options) -> None:
+    try:
+        check_given_pr(table, given)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
 
 
 def _check_target(table: TableConfig, topology: Topology) -> None:

@@ -85,7 +85,16 @@ def _build_batch(group: list[PendingRequest], id: int) -> PendingRequest:
         message = BatchPut(BATCH_PUT, id, *first[2:5], writes, first.w, first.strict)
     elif isinstance(first, Get):
         items = tuple(each.message[5:7] for each in group)
-        message = BatchGet(BATCH_GET, id, *first[2:5], items, *first[7:])
+        message = BatchGet(
+            BATCH_GET,
+            id,
+            *first[2:5],
+            items,
+            first.r,
+            first.strict,
+            first.blocking_repair,
+            first.pr,
+        )
     else:
         group.sort(key=lambda each: each.message.known != DIGEST_ONLY)
         digest_count = sum(each.message.known == DIGEST_ONLY for each in group)

@@ -22,6 +22,7 @@ from dynamo.crdt.entries import Change, Entry, Kind, Removal, encode_changes
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
 from dynamo.messages.ttl import FOREVER_MS, KEEP_MS, TOUCH, Touch
 from dynamo.model.hlc import HybridClock
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import NodeId, TableId
 from dynamo.records.codec import decode_record
 from dynamo.records.expiry import align_expiries, expired_operations
@@ -253,7 +254,7 @@ class CrossedClient(TtlClient):
                 then(is_acknowledged)
 
             head = self._head_of(history, options.deadline_ms)
-            touch = Touch._make((TOUCH, *head, ttl_ms, options.w, 0, b""))
+            touch = Touch._make((TOUCH, *head, ttl_ms, options.w, 0, b"", NO_PR))
             self._calls.call(node, touch, on_response, wait_ms)
 
         self._log(history, f"touch by {lives_ms} ms, w={options.w}, retry {options.retry}")
@@ -273,7 +274,7 @@ class CrossedClient(TtlClient):
                 self._save(history, response, found, found | history.select_maybe_expired(now_ms))
             then()
 
-        get = Get._make((GET, *self._head_of(history, DEADLINE_MS), r, True, False))
+        get = Get._make((GET, *self._head_of(history, DEADLINE_MS), r, True, False, NO_PR))
         self._calls.call(node, get, on_response, TIMEOUT_MS)
 
     def _save(self, history: ExpiringHistory, response: Any, covered: int, possibly: int) -> None:

@@ -12,6 +12,7 @@ from dynamo.config import TableConfig
 from dynamo.crdt.documents import read
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.messages.kv import GET, PUT, Get, Put
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import TableId
 from dynamo.records.codec import decode_document_value
 from dynamo.testing.cluster.cluster import Cluster
@@ -108,7 +109,7 @@ class DocumentTtlClient(TtlClient):
                 self._gone_ms = min(self._gone_ms, self.world.now)
             self.next()
 
-        self._send(Get._make((GET, *self._head(), 0, True, False)), on_response)
+        self._send(Get._make((GET, *self._head(), 0, True, False, NO_PR)), on_response)
 
     def _check_generation(self, elements: set[bytes]) -> set[int]:
         """Return the starts still possible. Raise Violation if the generation is incomplete."""

@@ -10,6 +10,7 @@ from typing import Any
 
 from dynamo.messages.kv import PUT, Put
 from dynamo.messages.ttl import GET_AND_TOUCH, GetAndTouch
+from dynamo.model.pr import NO_PR
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.workloads.ttl import THINK_MS, TtlClient
 
@@ -29,7 +30,7 @@ class TouchingReadClient(TtlClient):
             super()._act()
 
     def _build_touch(self) -> GetAndTouch:
-        return GetAndTouch._make((GET_AND_TOUCH, *self._head(), self._ttl_ms, 0, 0, 0, b""))
+        return GetAndTouch._make((GET_AND_TOUCH, *self._head(), self._ttl_ms, 0, 0, 0, b"", NO_PR))
 
     def _is_found(self, response: Any) -> bool:
         if any(payload != self._payload for payload in response.payloads):

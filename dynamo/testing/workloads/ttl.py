@@ -16,6 +16,7 @@ from dynamo.config import TableConfig
 from dynamo.coordination.deadlines import AGE_CHECK_MIN_MS
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
 from dynamo.messages.ttl import TOUCH, GetAndTouch, Touch
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import OperationId, TableId
 from dynamo.records.record import operation_id
 from dynamo.testing.checkers.history import KeyHistory
@@ -196,7 +197,7 @@ class TtlClient(Client):
         self._send(touch, on_response)
 
     def _build_touch(self) -> Touch | GetAndTouch:
-        return Touch._make((TOUCH, *self._head(), self._ttl_ms, 0, 0, b""))
+        return Touch._make((TOUCH, *self._head(), self._ttl_ms, 0, 0, b"", NO_PR))
 
     def _is_found(self, response: Any) -> bool:
         return bool(response.found)
@@ -221,7 +222,7 @@ class TtlClient(Client):
                 self._gone_ms = min(self._gone_ms, now_ms)
             self.next()
 
-        self._send(Get._make((GET, *self._head(), 0, True, False)), on_response)
+        self._send(Get._make((GET, *self._head(), 0, True, False, NO_PR)), on_response)
 
     def _send(self, message: Any, then: Any) -> None:
         self._calls.call(self._choose_coordinator(self._history, ""), message, then, TIMEOUT_MS)

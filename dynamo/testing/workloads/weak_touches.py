@@ -13,6 +13,7 @@ from dynamo.config import TableConfig
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.messages.kv import PUT, Put
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch
+from dynamo.model.pr import NO_PR
 from dynamo.model.types import TableId
 from dynamo.testing.checkers.history import KeyHistory
 from dynamo.testing.cluster.cluster import Cluster
@@ -65,4 +66,4 @@ class WeakTouchClient(TtlClient):
             self.next()
 
         ttl_ms = self.rng.choice(EXTENSIONS_MS)
-        self._send(Touch._make((TOUCH, *self._head(), ttl_ms, 1, 0, b"")), on_response)
+        self._send(Touch._make((TOUCH, *self._head(), ttl_ms, 1, 0, b"", NO_PR)), on_response)

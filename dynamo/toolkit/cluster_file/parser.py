@@ -25,6 +25,7 @@ from dynamo.config import (
 )
 from dynamo.limits import check_choice
 from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
+from dynamo.model.pr import check_given_pr
 from dynamo.model.types import NodeId
 from dynamo.toolkit.cluster_file.yaml_tree import ConfigFileError, read_tree
 from dynamo.toolkit.inputs.errors import InputError
@@ -118,6 +119,7 @@ def _parse_table(name: str, position: int, section: Section, defaults: Section) 
     table = TableConfig(name=name, **{"id": position, **defaults, **section})
     if table.is_strong and section.get("quorum") == "local":
         raise ConfigError(f"tables.{name}.quorum", STRONG_IS_GLOBAL)
+    check_given_pr(table, section)
     if warning := describe_ignored(table, section):
         warnings.warn(warning, IgnoredSetting, stacklevel=1)
     has_quorum = {"r", "w"} & {*defaults, *section}

@@ -57,6 +57,8 @@ def _describe_table(table: TableConfig) -> Settings:
         omitted |= {"r", "w", "sloppy"}
     if table.is_strong:
         omitted.add("quorum")
+    if table.pr is None:  # A file without it accepts the default of any release.
+        omitted.add("pr")
     values = get_settings(table) | {"regions": format_regions(table.regions)}
     return {
         field: value if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -39,6 +39,7 @@ TRACED_KINDS: Final = frozenset(
         query.QUERY_KEYS,
         query.REPLICA_QUERY,
         query.REGISTER_QUERY,
+        query.HINT_QUERY,
         REGISTER_GETS,
         strong.STRONG_PUT,
         strong.STRONG_GET,

@@ -87,12 +87,12 @@ class BatchService:
         """Return a result for each (key, sort key)."""
         check_item_count(len(keys))
         left_ms = start_countdown(timeout_ms)
-        r, strict, repair, session = options
+        r, strict, repair, session, pr = options
         checks = []
         if session is not None:
             checks = [SessionReadCheck(session, (table.id, *key), table, r) for key in keys]
         r = encode_quorum("r", choose_batch_r(checks, r), table)
-        batch = BatchGet(BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys), r, strict, repair)
+        batch = BatchGet(BATCH_GET, 0, timeout_ms, 0, table.id, tuple(keys), r, strict, repair, pr)
         budget = ResponseBudget()
         results: list[StoredItem | DynamoError] = []
         for index, response in enumerate(await self._send_all(batch, [0] * len(keys), left_ms)):
@@ -100,7 +100,7 @@ class BatchService:
                 if isinstance(response, Failed):
                     raise to_error(failure_of(response))
                 budget.charge(index, response.payloads)
-                results.append(StoredItem(response.payloads, response.context, response.expires_ms))
+                results.append(StoredItem.of(response))
             except DynamoError as error:
                 results.append(error.with_traceback(None))  # Its frames retain the values.
 

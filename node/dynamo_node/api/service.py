@@ -18,6 +18,7 @@ from dynamo.messages.batch import BatchPut
 from dynamo.messages.kv import (
     GET,
     OUTCOME_REQUEST,
+    PARTIAL_GET_RESPONSE,
     PUT,
     Failed,
     Get,
@@ -41,6 +42,7 @@ from dynamo.messages.ttl import (
     TouchResponse,
 )
 from dynamo.model.keys import item_key
+from dynamo.model.pr import PR_AS_R, require_nonzero
 from dynamo.model.system_tables import CATALOG, describe_direct_write, holds_rows
 from dynamo.model.table_effects import KnownTables
 from dynamo.model.types import ItemKey, TableId
@@ -89,6 +91,8 @@ class ReadOptions(NamedTuple):
     strict: bool = False
     blocking_repair: bool = False
     session: SessionState | None = None
+    pr: int = PR_AS_R
+    """As a request carries it (`dynamo.model.pr`)."""
 
 
 class WriteOptions(NamedTuple):
@@ -97,6 +101,8 @@ class WriteOptions(NamedTuple):
     w: int | None = None
     strict: bool = False
     session: SessionState | None = None
+    pr: int = PR_AS_R
+    """For the read of a delete or a touch."""
 
 
 class ItemWrite(NamedTuple):
@@ -120,6 +126,12 @@ class StoredItem(NamedTuple):
     payloads: tuple[bytes, ...]
     context: bytes
     expires_ms: int = 0
+    partial: bool = False
+
+    @staticmethod
+    def of(response: GetResponse) -> "StoredItem":
+        kind, _, payloads, context, _, expires_ms = response
+        return StoredItem(payloads, context, expires_ms, kind == PARTIAL_GET_RESPONSE)
 
     @property
     def found(self) -> bool:
@@ -308,7 +320,7 @@ class ApiService:
     ) -> StoredItem:
         """Read an item; with a session, return nothing older than the session has seen."""
 
-        async def read(r: int | None, timeout_ms: int) -> StoredItem:
+        async def read(r: int | None, timeout_ms: int, pr: int = PR_AS_R) -> StoredItem:
             message = Get(
                 GET,
                 0,
@@ -320,15 +332,15 @@ class ApiService:
                 r=encode_quorum("r", r, table),
                 strict=options.strict,
                 blocking_repair=options.blocking_repair,
+                pr=pr,
             )
-            response = await self.send(message, GetResponse, timeout_ms)
-            return StoredItem(response.payloads, response.context, response.expires_ms)
+            return StoredItem.of(await self.send(message, GetResponse, timeout_ms))
 
         if options.session is None:
-            return await read(options.r, timeout_ms)
+            return await read(options.r, timeout_ms, options.pr)
         left_ms = start_countdown(timeout_ms)
         check = SessionReadCheck(options.session, (table.id, key, sort_key), table, options.r)
-        item = await read(check.r, timeout_ms)
+        item = await read(check.r, timeout_ms, options.pr)
         return await catch_up(ASYNCIO, item, check, lambda r: read(r, left_ms()), left_ms)
 
     @charged_once
@@ -342,7 +354,7 @@ class ApiService:
         left_ms = start_countdown(timeout_ms)
         if needs_stamp(table, write.payload, write.context) and not self._is_internal:
             try:
-                await self.get(table, *item[1:], ReadOptions(), timeout_ms // 4)
+                await self.get(table, *item[1:], ReadOptions(pr=options.pr), timeout_ms // 4)
             except DynamoError as error:
                 if isinstance(error, RateLimited):  # a token that arrives now would skip the read
                     raise self.ids.identify(write.operation_id, item).wrap_error(error) from None
@@ -354,7 +366,9 @@ class ApiService:
         if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
             retried = write.retried  # a coordinator rejects a flagged increment that it lacks
         if reads_first:
-            how = ReadOptions(strict=options.strict, session=options.session)
+            how = ReadOptions(
+                strict=options.strict, session=options.session, pr=require_nonzero(options.pr)
+            )
             try:
                 found = await self.get(table, write.key, write.sort_key, how, timeout_ms)
             except DynamoError as error:
@@ -409,7 +423,7 @@ class ApiService:
         table = self.find_writable_table(table_name)
         item = (table.id, key, sort_key)
         w = encode_quorum("w", options.w, table)
-        message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w)
+        message = Touch(TOUCH, 0, timeout_ms, 0, *item, encode_ttl(ttl_ms), w, pr=options.pr)
         response = await self._send_touch(message, TouchResponse, scope)
         if response.found and options.session is not None:
             options.session.used(table, is_write=True)
@@ -431,18 +445,18 @@ class ApiService:
         item, session = (table.id, key, sort_key), options.session
         w, left_ms = encode_quorum("w", options.w, table), start_countdown(timeout_ms)
 
-        async def touch(r: int | None, timeout_ms: int) -> StoredItem:
+        async def touch(r: int | None, timeout_ms: int, pr: int = PR_AS_R) -> StoredItem:
             fields = *item, encode_ttl(ttl_ms), w, r or 0
-            message = GetAndTouch(GET_AND_TOUCH, 0, timeout_ms, 0, *fields)
+            message = GetAndTouch(GET_AND_TOUCH, 0, timeout_ms, 0, *fields, pr=pr)
             response = await self._send_touch(message, GetResponse, scope)
             if response.payloads and session is not None:
                 session.used(table, is_write=True)
-            return StoredItem(response.payloads, response.context, response.expires_ms)
+            return StoredItem.of(response)
 
         if session is None:
-            return await touch(None, timeout_ms)
+            return await touch(None, timeout_ms, options.pr)
         check = SessionReadCheck(session, item, table, None)
-        found = await touch(check.r, timeout_ms)
+        found = await touch(check.r, timeout_ms, options.pr)
         return await catch_up(ASYNCIO, found, check, lambda r: touch(r, left_ms()), left_ms)
 
     async def _send_touch(

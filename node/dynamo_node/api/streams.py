@@ -11,11 +11,20 @@ from typing import Any, NamedTuple, TypeVar
 
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code, DeadlineExceeded, Failure, InvalidQuorum, KeyTooLarge
-from dynamo.messages.query import QUERY, QUERY_KEYS, PageItem, Query, QueryKeys, QueryResponse
+from dynamo.messages.query import (
+    PARTIAL_QUERY_RESPONSE,
+    QUERY,
+    QUERY_KEYS,
+    PageItem,
+    Query,
+    QueryKeys,
+    QueryResponse,
+)
 from dynamo.messages.stream import WATCH, Watch, WatchResponse
 from dynamo.messages.strong import STRONG_GET, BallotFields, StrongGet, StrongResponse
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
 from dynamo.model.keys import parse_item_key
+from dynamo.model.pr import PR_AS_R
 from dynamo.model.ranges import (
     KeyRange,
     RangeScan,
@@ -73,6 +82,7 @@ class Page(NamedTuple):
     lag: int = 0
     expiries_ms: Sequence[int] = ()
     """The `expires_ms` of each item."""
+    is_partial: bool = False
 
 
 class TableStream:
@@ -109,24 +119,33 @@ class TableStream:
         return build_scan_range(self.table.id, self._api.node.config.partitions)
 
     async def read_range(
-        self, scan: RangeScan, after: bytes, limit: int, r: int | None
+        self, scan: RangeScan, after: bytes, limit: int, r: int | None, pr: int = PR_AS_R
     ) -> AsyncIterator[Page]:
         """Yield up to `limit` items (0 for all) after a cursor. An empty cursor marks the end."""
         if self.table.is_strong and r is not None:
             raise InvalidQuorum(f"{self.table.name} is strong and always reads a majority; omit r")
-        r = encode_quorum("r", r, self.table)
+        quorum = encode_quorum("r", r, self.table)
         rest: RangeScan | None = scan.resumed(after) if after else scan
         count = 0
+        is_partial = False
+
+        async def read(span: KeyRange, most: int) -> QueryResponse:
+            nonlocal is_partial
+            page = await self.read_page(span, most, quorum, pr)
+            is_partial = page.kind == PARTIAL_QUERY_RESPONSE
+            return page
+
         while rest is not None and (not limit or count < limit):
             left = limit - count if limit else NO_LIMIT
             found, expiries, rest = await read_next(
-                partial(self.read_page, r=r), rest, left, is_wide=bool(self.table.regions)
+                read, rest, left, is_wide=bool(self.table.regions)
             )
             count += len(found)
             for items, is_last in _split_by_size(found):
                 position = (rest and rest.span.edge) if is_last else items[-1][0]
                 expiries_ms = [expiries.get(key, 0) for key, _, _ in items]
-                yield Page(items, encode_cursor(position) if position else b"", 0, expiries_ms)
+                cursor = encode_cursor(position) if position else b""
+                yield Page(items, cursor, 0, expiries_ms, is_partial)
 
     async def watch(self, cursor: bytes) -> AsyncIterator[Page]:
         """Yield the changes after a cursor. Empty pages keep an idle table's cursor fresh."""
@@ -162,18 +181,20 @@ class TableStream:
             if not stream.has_pending and (idle_left_ms() <= 0 or (is_strong and stream.is_full)):
                 return
 
-    async def read_page(self, span: KeyRange, limit: int, r: int) -> QueryResponse:
+    async def read_page(
+        self, span: KeyRange, limit: int, r: int, pr: int = PR_AS_R
+    ) -> QueryResponse:
         """Return the first items of a span within one partition."""
-        read = partial(self._request_page, span, r)
+        read = partial(self._request_page, span, r, pr)
         pacer, deadline_ms = self._api.prepare_pacer(), ASYNCIO.now_ms() + self._left_ms()
         is_wide = bool(self.table.regions)
         return await pacer.read_page(span, limit, deadline_ms, read, is_wide=is_wide)
 
     @charged_once
-    async def _request_page(self, span: KeyRange, r: int, limit: int) -> QueryResponse:
+    async def _request_page(self, span: KeyRange, r: int, pr: int, limit: int) -> QueryResponse:
         timeout_ms = self._left_ms()
         if not self.table.is_strong:
-            query = Query(QUERY, 0, timeout_ms, 0, *span, limit, r)
+            query = Query(QUERY, 0, timeout_ms, 0, *span, limit, r, pr)
             return await self._api.send(query, QueryResponse, timeout_ms)
         keys = QueryKeys(QUERY_KEYS, 0, timeout_ms, 0, *span, limit)
         page = await self._api.send(keys, QueryResponse, timeout_ms)

@@ -340,8 +340,12 @@ def _choose_config(
         saved = load(file) if os.path.isfile(file := data / "cluster.yml") else None
         stored = len(saved.nodes) if saved and not (names or saved.regions) else 0
         chosen = builtin(nodes or max(3, stored), str(data), port or 7400, regions=names)
-        # Q is fixed at creation.
-        return replace(chosen, partitions=saved.partitions) if saved else chosen
+        if saved is None:
+            return chosen
+        # Q is fixed at creation, and a stored table keeps its PR.
+        stored_pr = {table.name: table.pr for table in saved.tables}
+        tables = tuple(replace(each, pr=stored_pr.get(each.name)) for each in chosen.tables)
+        return replace(chosen, partitions=saved.partitions, tables=tables)
     if (nodes, regions, port) != (None, None, None):
         raise typer.BadParameter(
             "cannot be combined with --nodes, --regions or --port; set those in the file",

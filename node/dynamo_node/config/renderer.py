@@ -51,6 +51,7 @@ nodes:
 
 # Tables created at the first start; afterwards use `dynamo table`.
 # n: replicas; r, w: read and write quorums, which overlap when r + w > n. ttl: expiry, such as 30d.
+# pr: how many of a sloppy read's r answers must come from the item's owners; by default 1.
 # conflict_rule: siblings (keep concurrent writes), lww (last write wins), crdt (counters, sets and
 # maps) or strong (linearizable).
 tables:

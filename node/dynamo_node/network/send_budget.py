@@ -19,13 +19,14 @@ from dynamo.messages.batch import (
 from dynamo.messages.kv import (
     GET,
     GET_RESPONSE,
+    PARTIAL_GET_RESPONSE,
     REPLICA_GET,
     REPLICA_RECORD,
     REPLICA_REFUSED,
     ReplicaRefused,
     failed,
 )
-from dynamo.messages.query import QUERY_RESPONSE
+from dynamo.messages.query import PARTIAL_QUERY_RESPONSE, QUERY_RESPONSE
 from dynamo.messages.register_reads import REGISTER_GETS, REGISTER_VOTES
 from dynamo.messages.stream import CHANGES_RESPONSE, WATCH_RESPONSE
 from dynamo.messages.strong import (
@@ -57,7 +58,9 @@ _WRITE_RESPONSES: Final = (STRONG_RESPONSE, BATCH_RESPONSE, TRANSACTION_RESPONSE
 """These may answer a write, so their refusal must not claim that nothing was applied."""
 _RESPONSES: Final = (
     GET_RESPONSE,
+    PARTIAL_GET_RESPONSE,
     QUERY_RESPONSE,
+    PARTIAL_QUERY_RESPONSE,
     VERSIONS_RESPONSE,
     CHANGES_RESPONSE,
     WATCH_RESPONSE,

@@ -123,6 +123,7 @@ CATALOG: dict[str, list[MetricSpec]] = {
         ),
     ],
     "Repair": [
+        MetricSpec("counter", "partial_reads", "Reads answered by fewer than R owners."),
         MetricSpec("counter", "read_repairs", "Items repaired after a read."),
         MetricSpec("counter", "repairs_dropped", "Read repairs dropped from a full queue."),
         MetricSpec("gauge", "repairs_queued", "Read repairs waiting."),

@@ -30,6 +30,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.hello import Hello
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
+from dynamo.model.pr import with_default_pr
 from dynamo.model.types import NodeId
 from dynamo.protocol import V_COMPRESSION, V_SPLIT_STATES
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, boot, read_disk_state
@@ -232,7 +233,10 @@ async def _open_core(
             origin = await find_origin(recovery.fresh)
         initial, roster, seeds = origin
         bootstrap = bootstrap or bool(roster)
-        await check.run(store, initial, seeds, is_founder=bootstrap and recovery.fresh)
+        is_founder = bootstrap and recovery.fresh
+        if is_founder and not seeds:
+            initial = _with_new_tables(initial)
+        await check.run(store, initial, seeds, is_founder=is_founder)
         this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
             me.name,
@@ -255,6 +259,12 @@ async def _open_core(
     except BaseException:
         store.close()
         raise
+
+
+def _with_new_tables(initial: Topology) -> Topology:
+    """Give the tables of cluster.yml the defaults that only those of a new cluster get."""
+    tables = tuple(map(with_default_pr, initial.schema.tables))
+    return initial._replace(schema=initial.schema._replace(tables=tables))
 
 
 def _select_formats(core: NodeCore) -> ValueFormats:
@@ -327,7 +337,7 @@ def _log_ignored_config(stored: Topology, initial: Topology) -> None:
         log.info(
             "ignoring the regions in cluster.yml; use `dynamo region` to change them", nodes=moved
         )
-    if stored.schema.tables != initial.schema.tables:
+    if stored.schema.tables not in (initial.schema.tables, _with_new_tables(initial).schema.tables):
         log.info(
             "ignoring the tables in cluster.yml; use `dynamo table` to change them",
             tables=[table.name for table in stored.schema.tables],

@@ -74,6 +74,7 @@ SAMPLES: list[Any] = [
     m.ReplicaScan(m.REPLICA_SCAN, 8, 65535, b""),  # type: ignore[arg-type]
     m.HintPut(m.HINT_PUT, 8, KEY, b"record", b"", "n2"),  # type: ignore[arg-type]
     m.PutResponse(m.PUT_RESPONSE, 9, b"c", 5),  # type: ignore[arg-type]
+    m.GetResponse(m.PARTIAL_GET_RESPONSE, 10, (b"a",), b"c", 5),  # type: ignore[arg-type]
     m.GetResponse(m.GET_RESPONSE, 10, (b"a", b"b"), b"c", 5),  # type: ignore[arg-type]
     m.Failed(m.FAILED, 11, 1, "why", 2, 1, 3, (("n1", "gone"),), True, 0),
     m.OutcomeResponse(m.OUTCOME_RESPONSE, 12, "applied"),
@@ -204,6 +205,8 @@ SAMPLES: list[Any] = [
     q.QueryKeys(q.QUERY_KEYS, 26, 1000, 1, KEY[:6], KEY, True, 10),  # type: ignore[arg-type]
     q.QueryResponse(q.QUERY_RESPONSE, 26, ((KEY, (b"a", b"b"), b"c"),), KEY, 5),  # type: ignore[arg-type]
     q.QueryResponse(q.QUERY_RESPONSE, 26, (), KEY, 5, {KEY: 7}),  # type: ignore[arg-type, dict-item]
+    q.QueryResponse(q.PARTIAL_QUERY_RESPONSE, 26, (), KEY, 5, {}),  # type: ignore[arg-type]
+    q.HintQuery(q.HINT_QUERY, 27, KEY[:6], KEY, False),  # type: ignore[arg-type]
     q.EmptyCheck(q.EMPTY_CHECK, 27, 1, 1, (3, 4)),  # type: ignore[arg-type]
     q.EmptyCount(q.EMPTY_COUNT, 27, 2),
     p.TombstoneCheck(p.TOMBSTONE_CHECK, 27, 1, ((KEY, (1, 2, "n1")),)),

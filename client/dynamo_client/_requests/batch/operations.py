@@ -27,7 +27,7 @@ from dynamo.messages.batch import (
     BatchWriteFields,
     split_into_messages,
 )
-from dynamo.messages.kv import GET_RESPONSE, PUT_RESPONSE, Failed, failure_of
+from dynamo.messages.kv import PUT_RESPONSE, Failed, GetResponse, PutResponse, failure_of
 from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
 from dynamo.operations.bulk_pacer import weigh
@@ -272,7 +272,7 @@ class BatchOperations(Operations):
                 )
 
     async def _read_via_coordinators(self, batch: BatchRead, quorum: int, repair: bool) -> None:
-        body = (quorum, batch.handle.strict, repair)
+        body = (quorum, batch.handle.strict, repair, batch.handle.pr)
         items = batch.places.pairs
         gets = _BatchRequest(
             BATCH_GET, batch.places, items, [0] * len(items), body, batch.deadline_ms
@@ -291,7 +291,7 @@ class BatchOperations(Operations):
         finally:
             self._in_flight.release(len(items))
         for index, raw in enumerate(results):
-            response = _parse_response(raw, GET_RESPONSE)
+            response = _parse_response(raw, GetResponse)
             if isinstance(response, Failure):
                 if response.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(index, response.error(), 0)
@@ -415,7 +415,7 @@ class BatchOperations(Operations):
                     if has_lost_to_future(self.router, places.at(at), operation, covered):
                         results[at] = _LOST_TO_FUTURE
             else:
-                results[at] = _parse_response(response, PUT_RESPONSE)
+                results[at] = _parse_response(response, PutResponse)
                 failed.append(at)
         return failed
 
@@ -512,18 +512,18 @@ class BatchOperations(Operations):
             raise Failure(Code.DEADLINE_EXCEEDED, message).error()
 
 
-def _parse_response(response: Any, kind: int) -> Any:
-    """Return an item's response of `kind` or its failure. Raises ProtocolViolation."""
+def _parse_response(response: Any, expected: type) -> Any:
+    """Return an item's `expected` response, or its failure. Raises ProtocolViolation."""
     if isinstance(response, Failure):
         return response
     message = parse(response)
     if isinstance(message, Failed):
         return failure_of(message)
-    if message[0] != kind:
+    if type(message) is not expected:
         raise ProtocolViolation(f"unexpected response of kind {message[0]}")
     return message
 
 
 def _count_value_bytes(raw: Any) -> int:
-    response = _parse_response(raw, GET_RESPONSE)
+    response = _parse_response(raw, GetResponse)
     return 0 if isinstance(response, Failure) else sum([len(each) for each in response.payloads])

@@ -11,8 +11,10 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
+from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
 from dynamo.messages.registry import parse
+from dynamo.protocol import V_PARTIAL_READS
 from dynamo.wire import Message
 from dynamo_client._cluster.attempt import Attempt, record_refusal
 from dynamo_client._cluster.calls import Calls
@@ -68,7 +70,11 @@ class SubBatch:
             return
         self._was_ejected = self.peer.is_ejected
         self._attempt = Attempt(self.peer, now_ms, self._distance_ms, self._kind == BATCH_PUT)
-        self.peer.link.send((self._kind, self.id, *self.body))
+        link = self.peer.link
+        request = (self._kind, self.id, *self.body)
+        if link.version < V_PARTIAL_READS:
+            request = downgrade_request(request, link.version)
+        link.send(request)
         left_ms = self.deadline_ms - now_ms
         self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 

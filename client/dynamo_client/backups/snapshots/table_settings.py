@@ -45,8 +45,9 @@ async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
 def save_settings(table: TableConfig) -> dict[str, Any]:
     """Return a table's entry in a manifest. Without regions, it has the fields of release 0.2.0."""
     settings = get_settings(table)
-    if table.codec is None:
-        del settings["codec"]
+    for name in ("codec", "pr"):
+        if settings[name] is None:
+            del settings[name]
     if table.regions:
         return settings | {"regions": [list(pair) for pair in table.regions]}
     return {name: value for name, value in settings.items() if name not in _REGIONAL}

@@ -21,13 +21,22 @@ from dynamo_client.cli.output import (
     lenient_codec,
     parse_context,
 )
-from dynamo_client.cli.parameters import Blind, KeyText, ReadQuorum, SortKey, Strict, TableName
+from dynamo_client.cli.parameters import (
+    Blind,
+    KeyText,
+    OwnerQuorum,
+    ReadQuorum,
+    SortKey,
+    Strict,
+    TableName,
+)
 from dynamo_client.cli.result import (
     CommandResult,
     Target,
     describe_expiry,
     not_found,
     note_expiry,
+    note_partial,
     touch_result,
 )
 from dynamo_client.cli.runner import exit_on_error, run
@@ -70,6 +79,7 @@ def get(
     key: KeyText,
     sort_key: SortKey = "",
     r: ReadQuorum = None,
+    pr: OwnerQuorum = None,
     strict: Strict = False,
     blocking_repair: Annotated[
         bool,
@@ -78,20 +88,28 @@ def get(
 ) -> None:
     """Print an item's value, or its siblings and their context."""
     target = Target(table, key, sort_key, strict)
-    run(context, lambda db: _get(db, target, r, blocking_repair))
+    run(context, lambda db: _get(db, target, r, pr, blocking_repair))
 
 
-async def _get(db: Database, target: Target, r: int | None, blocking_repair: bool) -> CommandResult:
+async def _get(
+    db: Database, target: Target, r: int | None, pr: int | None, blocking_repair: bool
+) -> CommandResult:
     if model := await find_model(db, target.table):
         check_quorum(db, model, "--r", r)
+        check_quorum(db, model, "--pr", pr)
         return await transactional.get(db, model, target)
     if db.is_strong(target.table):
         check_quorum(db, target.table, "--r", r)
+        check_quorum(db, target.table, "--pr", pr)
         return await strong.get(db, target)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
     item = await table.get(
-        target.key, sort_key=target.sort_key, r=r, blocking_repair=blocking_repair
+        target.key, sort_key=target.sort_key, r=r, pr=pr, blocking_repair=blocking_repair
     )
+    return note_partial(_describe_item(target, item), is_partial=item.partial)
+
+
+def _describe_item(target: Target, item: Item) -> CommandResult:
     report = {
         **target.as_json(),
         "found": item.found,
@@ -192,21 +210,30 @@ def touch(
     sort_key: SortKey = "",
     ttl: TtlText = None,
     w: WriteQuorum = None,
+    pr: OwnerQuorum = None,
     if_version: IfVersion = None,
 ) -> None:
     """Extend an item's expiry to at least --ttl from now (default: the table's TTL)."""
     target = Target(table, key, sort_key)
-    run(context, lambda db: _touch(db, target, ttl, w, if_version), is_write=True)
+    run(context, lambda db: _touch(db, target, ttl, w, pr, if_version), is_write=True)
 
 
 async def _touch(
-    db: Database, target: Target, ttl: str | None, w: int | None, if_version: int | None
+    db: Database,
+    target: Target,
+    ttl: str | None,
+    w: int | None,
+    pr: int | None,
+    if_version: int | None,
 ) -> CommandResult:
     if db.is_strong(target.table):
         check_quorum(db, target.table, "--w", w)
+        check_quorum(db, target.table, "--pr", pr)
         return await strong.touch(db, target, ttl, if_version)
     _reject_if_version(target, if_version)
-    found = await db.table(target.table).touch(target.key, ttl=ttl, sort_key=target.sort_key, w=w)
+    found = await db.table(target.table).touch(
+        target.key, ttl=ttl, sort_key=target.sort_key, w=w, pr=pr
+    )
     return touch_result(target, found)
 
 
@@ -244,6 +271,7 @@ def delete(
     context_option: ContextText = None,
     blind: Blind = False,
     w: WriteQuorum = None,
+    pr: OwnerQuorum = None,
     if_version: IfVersion = None,
     strict: Strict = False,
 ) -> None:
@@ -251,7 +279,9 @@ def delete(
     target = Target(table, key, sort_key, strict)
     run(
         context,
-        lambda db: _delete(db, target, _parse_context(context_option, blind), blind, w, if_version),
+        lambda db: _delete(
+            db, target, _parse_context(context_option, blind), blind, w, if_version, pr
+        ),
         is_write=True,
     )
 
@@ -263,13 +293,16 @@ async def _delete(
     blind: bool,
     w: int | None,
     if_version: int | None = None,
+    pr: int | None = None,
 ) -> CommandResult:
     if model := await find_model(db, target.table):
         transactional.refuse_options(model, context, if_version)
         _check_write_options(db, model, context, w)
+        check_quorum(db, model, "--pr", pr)
         return await transactional.delete(db, model, target)
     if db.is_strong(target.table):
         _check_write_options(db, target.table, context, w)
+        check_quorum(db, target.table, "--pr", pr)
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
@@ -278,8 +311,11 @@ async def _delete(
     if blind and rule != "lww":
         raise InvalidRequest(f"a blind delete removes nothing from a {rule} table; omit --blind")
     if context is None and not blind:
-        item = await table.get(target.key, sort_key=target.sort_key)
+        item = await table.get(target.key, sort_key=target.sort_key, pr=pr)
         context = item.context
+        if item.partial:  # The item may exist unseen.
+            after = await table.delete(target.key, sort_key=target.sort_key, w=w, pr=pr)
+            return note_partial(_applied(target, after), is_partial=True)
         if not item.found:
             if rule == "crdt" and covers_values(context):  # end an emptied document's expiry
                 await table.delete(target.key, context, sort_key=target.sort_key, w=w)
@@ -289,7 +325,7 @@ async def _delete(
                 "context": format_context(context),
             }
             return not_found(target, report)
-    after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w)
+    after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w, pr=pr)
     return _applied(target, after)
 
 

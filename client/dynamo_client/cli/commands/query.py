@@ -9,8 +9,8 @@ from dynamo.errors import InvalidRequest
 from dynamo_client.cli.application import app
 from dynamo_client.cli.commands.transactional import ranges
 from dynamo_client.cli.output import format_context, lenient_codec, parse_context
-from dynamo_client.cli.parameters import KeyText, ReadQuorum, TableName
-from dynamo_client.cli.result import CommandResult, build_page, describe_expiry
+from dynamo_client.cli.parameters import KeyText, OwnerQuorum, ReadQuorum, TableName
+from dynamo_client.cli.result import CommandResult, build_page, describe_expiry, note_partial
 from dynamo_client.cli.runner import run
 from dynamo_client.cli.strong_options import check_quorum
 from dynamo_client.cli.usage import NumericArgumentsCommand
@@ -46,6 +46,7 @@ def query(
     limit: Limit = 100,
     after: After = None,
     r: ReadQuorum = None,
+    pr: OwnerQuorum = None,
     index: IndexName = None,
 ) -> None:
     """List one partition key's items in sort key order.
@@ -60,6 +61,7 @@ def query(
         options["after"] = _parse_cursor(after)
         if model := await find_model(db, table):
             check_quorum(db, model, "--r", r)
+            check_quorum(db, model, "--pr", pr)
             given = {"ge": start or None, "lt": stop, "prefix": prefix or None}
             bounds = {name: text for name, text in given.items() if text is not None}
             records = ranges.query(db, model, key, index, bounds, **options)
@@ -68,9 +70,10 @@ def query(
         options |= {"start": start, "stop": stop, "prefix": prefix}
         if db.is_strong(table):
             check_quorum(db, table, "--r", r)
+            check_quorum(db, table, "--pr", pr)
             entries: Entries = db.strong(table, lenient_codec(db, table)).query(key, **options)
         else:
-            entries = db.table(table, lenient_codec(db, table)).query(key, **options, r=r)
+            entries = db.table(table, lenient_codec(db, table)).query(key, **options, r=r, pr=pr)
         return await _collect(entries, header, with_key=False)
 
     run(context, action)
@@ -119,7 +122,9 @@ async def _collect(entries: Entries, header: dict[str, Any], *, with_key: bool) 
         names = [format_value(entry.key)] if with_key else []
         names.append(format_value(entry.sort_key))
         lines += ["\t".join((*names, format_value(value))) for value in entry.values]
-    return build_page(header, items, lines, entries.cursor)
+    return note_partial(
+        build_page(header, items, lines, entries.cursor), is_partial=entries.partial
+    )
 
 
 def _reject_index(db: Database, table: str, index: str | None) -> None:

@@ -131,6 +131,8 @@ def _describe_table(name: str, table: dict[str, Any], is_transactional: bool) ->
 def _quorum_kind(table: dict[str, Any]) -> str:
     if table["conflict_rule"] == "strong":
         return "majorities"
+    if table.get("pr") is not None:
+        return f"sloppy, PR={table['pr']}"
     return "sloppy" if table["sloppy"] else "strict"
 
 

@@ -28,7 +28,7 @@ from dynamo_client.cli.runner import choose_change_timeout_ms, progress_reporter
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
 
-LISTED_FIELDS = ("id", "n", "r", "w", "conflict_rule", "sloppy", "settling")
+LISTED_FIELDS = ("id", "n", "r", "w", "conflict_rule", "sloppy", "pr", "settling")
 _SPEC_OPTIONS = "indexes, --stream and --ttl-field"
 
 table = typer.Typer(help="Create, alter, drop and list tables.", no_args_is_help=True)

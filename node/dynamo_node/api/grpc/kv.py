@@ -8,6 +8,7 @@ from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.keys import parse_item_key
+from dynamo.model.pr import TABLE_PR, parse_pr
 from dynamo.records.record import OPERATION_BYTES
 from dynamo.records.sessions import SessionState
 from dynamo.records.touch_scope import TouchScope
@@ -38,7 +39,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     async def Get(self, request: kv_pb2.GetRequest, timeout_ms: int) -> kv_pb2.GetResponse:
         """Read an item's siblings and context."""
         table = self.api.find_table(request.table)
-        options = parse_read_options(self.api, request)
+        options = parse_read_options(self.api, table, request)
         item = await self.api.get(table, request.key, request.sort_key, options, timeout_ms)
         response = render_item(table, item)
         response.session = _render_session(options)
@@ -55,7 +56,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         write = ItemWrite(
             request.key, request.sort_key, None, request.context, request.operation_id
         )
-        response = await self._write(request, write, timeout_ms)
+        response = await self._write(request, write, timeout_ms, self._parse_pr(request))
         return kv_pb2.DeleteResponse(
             context=response.context, operation_id=response.operation_id, session=response.session
         )
@@ -70,7 +71,9 @@ class KvServicer(kv_pb2_grpc.KVServicer):
     async def Touch(self, request: kv_pb2.TouchRequest, timeout_ms: int) -> kv_pb2.TouchResponse:
         """Extend an item's TTL, and return the item if asked to."""
         options = WriteOptions(
-            get_optional(request, "w"), session=_parse_session(self.api, request)
+            get_optional(request, "w"),
+            session=_parse_session(self.api, request),
+            pr=self._parse_pr(request),
         )
         ttl_ms, scope = get_optional(request, "ttl_ms"), _parse_scope(request)
         arguments = request.key, request.sort_key, ttl_ms, options, timeout_ms, scope
@@ -106,7 +109,7 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         """Read many items, each with its own result."""
         check_item_count(len(request.items))
         table = self.api.find_table(request.table)
-        options = parse_read_options(self.api, request)
+        options = parse_read_options(self.api, table, request)
         keys = [(item.key, item.sort_key) for item in request.items]
         results = await self.batches.get(table, keys, options, timeout_ms)
         response = kv_pb2.BatchGetResponse(session=_render_session(options))
@@ -143,7 +146,10 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         """Delete many items, each with its own result."""
         check_item_count(len(request.items))
         options = WriteOptions(
-            get_optional(request, "w"), request.strict, _parse_session(self.api, request)
+            get_optional(request, "w"),
+            request.strict,
+            _parse_session(self.api, request),
+            self._parse_pr(request),
         )
         writes = [
             ItemWrite(item.key, item.sort_key, None, item.context, item.operation_id)
@@ -168,8 +174,10 @@ class KvServicer(kv_pb2_grpc.KVServicer):
         scan = stream.plan_query(
             request.key, request.start, stop, request.prefix, reverse=request.reverse
         )
-        async for page in stream.read_range(scan, request.after, request.limit, r):
-            yield kv_pb2.ItemsPage(items=_render_entries(stream.table, page), cursor=page.cursor)
+        pr = parse_pr(stream.table, r, get_optional(request, "pr"), is_strict=False)
+        async for page in stream.read_range(scan, request.after, request.limit, r, pr):
+            entries = _render_entries(stream.table, page)
+            yield kv_pb2.ItemsPage(items=entries, cursor=page.cursor, partial=page.is_partial)
 
     @streaming
     async def Scan(
@@ -191,14 +199,24 @@ class KvServicer(kv_pb2_grpc.KVServicer):
             entries = _render_entries(stream.table, page)
             yield kv_pb2.ChangesPage(items=entries, cursor=page.cursor, left=page.lag)
 
+    def _parse_pr(
+        self, request: kv_pb2.DeleteRequest | kv_pb2.BatchDeleteRequest | kv_pb2.TouchRequest
+    ) -> int:
+        """Return the PR of a write that reads first. Raises InvalidRequest."""
+        if not request.HasField("pr"):
+            return TABLE_PR
+        is_strict = getattr(request, "strict", False)
+        return parse_pr(self.api.find_table(request.table), None, request.pr, is_strict=is_strict)
+
     async def _write(
         self,
         request: kv_pb2.PutRequest | kv_pb2.DeleteRequest | kv_pb2.ChangeRequest,
         write: ItemWrite,
         timeout_ms: int,
+        pr: int = TABLE_PR,
     ) -> kv_pb2.PutResponse:
         options = WriteOptions(
-            get_optional(request, "w"), request.strict, _parse_session(self.api, request)
+            get_optional(request, "w"), request.strict, _parse_session(self.api, request), pr
         )
         context, operation_id = await self.api.put(request.table, write, options, timeout_ms)
         return kv_pb2.PutResponse(
@@ -222,11 +240,14 @@ def _parse_session(api: ApiService, request: Message) -> SessionState | None:
 
 
 def parse_read_options(
-    api: ApiService, request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest
+    api: ApiService, table: TableConfig, request: kv_pb2.GetRequest | kv_pb2.BatchGetRequest
 ) -> ReadOptions:
-    """Return a read's consistency. Raises InvalidRequest for a malformed session token."""
+    """Return a read's consistency. Raises InvalidRequest."""
     r = get_optional(request, "r")
-    return ReadOptions(r, request.strict, request.blocking_repair, _parse_session(api, request))
+    pr = TABLE_PR
+    if request.HasField("pr"):
+        pr = parse_pr(table, r, request.pr, is_strict=request.strict or request.blocking_repair)
+    return ReadOptions(r, request.strict, request.blocking_repair, _parse_session(api, request), pr)
 
 
 def _parse_write(
@@ -244,7 +265,8 @@ def _render_session(options: ReadOptions | WriteOptions) -> bytes:
 
 def render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
     """Return an item's values, or its fields if it is a CRDT."""
-    (payloads, context, expires_ms), found = item, item.found
+    payloads, context, expires_ms, is_partial = item
+    found = bool(payloads)
     if table.conflict_rule == "crdt":
         fields = render_fields(payloads)
         response = kv_pb2.GetResponse(found=found, fields=fields, context=context)
@@ -252,6 +274,8 @@ def render_item(table: TableConfig, item: StoredItem) -> kv_pb2.GetResponse:
         response = kv_pb2.GetResponse(found=found, values=payloads, context=context)
     if expires_ms and found:
         response.expires_ms = expires_ms
+    if is_partial:
+        response.partial = True
     return response
 
 

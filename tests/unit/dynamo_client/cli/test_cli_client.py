@@ -83,7 +83,7 @@ def test_get_with_blocking_repair(dynamo: Dynamo, cluster: ClusterThread) -> Non
     dynamo("put", "cart", "carol", "apples")
     assert dynamo("get", "cart", "carol", "--blocking-repair").stdout == "apples\n"
     asked: list[bool] = []
-    cluster.do(lambda it: asked.extend(raw[-1] for raw in it.requests(GET)))
+    cluster.do(lambda it: asked.extend(raw[9] for raw in it.requests(GET)))
     assert set(asked) == {True}  # the client repeats a slow request at another node
 
 

@@ -7,6 +7,7 @@ from inspect import unwrap
 
 from dynamo.config import TableConfig
 from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.model.pr import TABLE_PR
 from dynamo.operations.capacity import Capacity
 from dynamo_node.api.charges import run_prepaid
 from dynamo_node.api.grpc.calls import get_optional
@@ -69,7 +70,10 @@ class StepExecutor:
         try:
             if step.kind == "delete":
                 table = self._api.find_table(step.items[0][0])
-                if any(needs_read(table, None, each.context) for each in step.requests):
+                if any(
+                    needs_read(table, None, each.context) or each.HasField("pr")
+                    for each in step.requests
+                ):
                     return range(len(step.requests))
                 if any(needs_stamp(table, None, each.context) for each in step.requests):
                     return await self._delete_after_read(table, step, results, left_ms)
@@ -88,7 +92,7 @@ class StepExecutor:
         The read is what counts against a rate limit.
         """
         keys = [item[1:] for item in step.items]
-        found = await self._batches.get(table, keys, ReadOptions(), left_ms() // 4)
+        found = await self._batches.get(table, keys, ReadOptions(pr=TABLE_PR), left_ms() // 4)
         read, rest = Step(step.kind, step.level), []
         for position, item in enumerate(found):
             if isinstance(item, DynamoError):
@@ -108,7 +112,7 @@ class StepExecutor:
         table = self._api.find_table(first.table)
         keys = [item[1:] for item in step.items]
         items = await self._batches.get(
-            table, keys, parse_read_options(self._api, first), timeout_ms
+            table, keys, parse_read_options(self._api, table, first), timeout_ms
         )
         failures: Failures = []
         for position, item in enumerate(items):

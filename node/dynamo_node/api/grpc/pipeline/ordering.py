@@ -84,7 +84,9 @@ class ItemOrder:
 def _batch_options(kind: str, request: Any) -> tuple[object, ...] | None:
     """Return what the operations of a batch must share, or None if this one runs alone."""
     if kind == "get" and not request.HasField("session"):
-        return request.r if request.HasField("r") else None, request.strict, request.blocking_repair
+        r = request.r if request.HasField("r") else None
+        pr = request.pr if request.HasField("pr") else None
+        return r, pr, request.strict, request.blocking_repair
     if kind in ("put", "delete") and not request.HasField("session"):
         return request.w if request.HasField("w") else None, request.strict
     return None

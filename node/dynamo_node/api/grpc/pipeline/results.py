@@ -28,10 +28,12 @@ class Results:
 
     def set_item(self, index: int, item: StoredItem) -> None:
         """Record a read of a table without CRDTs. Raises ValueTooLarge."""
-        payloads, context, expires_ms = item
+        payloads, context, expires_ms, is_partial = item
         self._charge(sum(map(len, payloads)) + len(context))
         result = self._results[index].get
         result.context = context
+        if is_partial:
+            result.partial = True
         if payloads:
             result.found, result.expires_ms = True, expires_ms
             result.values.extend(payloads)
