@@ -3,16 +3,26 @@
 Invariant: calls that a function could tell apart have different keys, so 1, 1.0, True and "1" do.
 An argument is therefore described by its exact type and its content, and refused if its type may
 hold more than that description. A key is the same in every process.
+
+Invariant: different functions have different keys, unless the caller gives them one name. A name in
+the source does not identify a function, because a factory or a loop makes many with that name. So
+each decorator's wrapper is described too, by its code and the constants that it binds. A function
+that binds anything else gets a random identity.
 """
 
 import inspect
+import logging
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from hashlib import sha256
 from pathlib import PurePath
+from types import BuiltinFunctionType, CodeType, EllipsisType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -20,6 +30,8 @@ from dynamo.errors import InvalidRequest
 
 _SCALARS = type(None), bool, float, complex, str, bytes, Decimal, UUID, date, timedelta, range
 """Types whose repr has their whole content."""
+_PREFIX = "memoize:2:"
+"""Keys with the prefix `memoize:` alone may be shared by several functions, and are never read."""
 
 
 class CallKeys:
@@ -42,9 +54,17 @@ class CallKeys:
             try:
                 described.append((name, _describe(value)))
             except (InvalidRequest, RecursionError) as error:
-                if value is not parameter.default:  # any default is a part of the function
+                if value is not parameter.default:  # a default is a part of the function's identity
                     raise InvalidRequest(f"cannot memoize by `{name}`: {error}") from None
-        return "memoize:" + sha256(ascii((self._name, described)).encode()).hexdigest()
+        return _PREFIX + _hash((self._name, described))
+
+
+class _NoIdentity(Exception):
+    """Why other processes cannot recognize a function."""
+
+
+def _hash(description: object) -> str:
+    return sha256(ascii(description).encode()).hexdigest()
 
 
 def _identify(function: Any) -> str:
@@ -54,8 +74,97 @@ def _identify(function: Any) -> str:
         return uuid4().hex
     if inner.__name__ == "<lambda>" or ("<locals>" in inner.__qualname__ and inner.__closure__):
         return uuid4().hex
-    is_script = inner.__module__ in ("__main__", "__mp_main__")
-    return f"{inner.__code__.co_filename if is_script else inner.__module__}:{inner.__qualname__}"
+    try:
+        _check_defined_once(inner)
+        return _hash(_describe_bound(function))
+    except _NoIdentity as problem:
+        _warn_once(inner.__qualname__, str(problem))
+    except RecursionError:
+        _warn_once(inner.__qualname__, "one of its decorators refers to itself")
+    return uuid4().hex
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(function: str, problem: str) -> None:
+    logging.getLogger("dynamo_client").warning(
+        "Other processes cannot reuse or invalidate the results of %s, because %s; "
+        "pass name= to memoize",
+        function,
+        problem,
+    )
+
+
+def _check_defined_once(function: FunctionType) -> None:
+    """The functions that a module's loop defines may differ only in the globals that they read."""
+    earlier: Any = function.__globals__.get(function.__qualname__)
+    earlier = inspect.unwrap(earlier)
+    if earlier is not function and getattr(earlier, "__code__", None) is function.__code__:
+        raise _NoIdentity("it is defined more than once")
+
+
+def _describe_bound(value: Any) -> object:
+    """Describe a function, or a value that is a part of one. Raises _NoIdentity.
+
+    A mutable value is refused, because equal ones may differ by the time of a call.
+    """
+    kind = type(value)
+    if kind is FunctionType:
+        return "function", _locate(value), _describe_bound(_list_parts(value))
+    if kind is CodeType:
+        names = value.co_qualname, value.co_names, value.co_varnames, value.co_freevars
+        return "code", _describe_bound(
+            (value.co_code, value.co_exceptiontable, names, value.co_consts)
+        )
+    if kind is tuple:
+        return "tuple", [*map(_describe_bound, value)]
+    if kind is frozenset:
+        return "frozenset", sorted(ascii(_describe_bound(each)) for each in value)
+    if kind is slice:
+        return "slice", _describe_bound((value.start, value.stop, value.step))
+    if kind is EllipsisType or _is_library_name(value):
+        return "name", getattr(value, "__module__", None), ascii(value)
+    if kind in (int, datetime, time, *_SCALARS) or isinstance(value, Enum | PurePath):
+        with suppress(InvalidRequest):  # an enum's value may be anything
+            return _describe(value)
+    raise _NoIdentity(f"it or a decorator binds an object of the type {kind.__name__}")
+
+
+def _is_library_name(value: object) -> bool:
+    """Return whether the value is a built-in function or type, or a module's exception class."""
+    if isinstance(value, BuiltinFunctionType):
+        return isinstance(value.__self__, ModuleType)
+    if not isinstance(value, type) or "<locals>" in value.__qualname__:
+        return False
+    return value.__module__ == "builtins" or issubclass(value, BaseException)
+
+
+def _locate(function: FunctionType) -> str:
+    """Return the name of the module whose globals the function reads, or the path of its script."""
+    variables = function.__globals__
+    name: str = variables.get("__name__", "")
+    if getattr(sys.modules.get(name), "__dict__", None) is not variables:
+        raise _NoIdentity("it or a decorator belongs to no imported module")
+    if name not in ("__main__", "__mp_main__"):
+        return name
+    if function.__code__.co_filename.startswith("<"):
+        raise _NoIdentity("it or a decorator belongs to no file")
+    return function.__code__.co_filename
+
+
+def _list_parts(function: FunctionType) -> tuple[object, ...]:
+    """Return everything but its globals that decides what a function does."""
+    try:
+        closure = tuple(cell.cell_contents for cell in function.__closure__ or ())
+    except ValueError:
+        raise _NoIdentity("a decorator uses a variable that is not set yet") from None
+    keyword_defaults = tuple((function.__kwdefaults__ or {}).items())
+    # A wrapper that calls the wrapped function has it in its closure too.
+    attributes = tuple(
+        (name, value)
+        for name, value in vars(function).items()
+        if not any(value is each for each in closure)
+    )
+    return function.__code__, function.__defaults__, keyword_defaults, closure, attributes
 
 
 def _describe(value: Any) -> tuple[str, object]:

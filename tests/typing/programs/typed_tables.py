@@ -57,6 +57,8 @@ async def conveniences(db: Database) -> None:
     print((await cached([TEA])).stock)
     print((await cached([TEA])).stok)  # wrong
     await cached(1)  # wrong
+    await cached.invalidate([TEA])
+    await cached.invalidate(1)  # wrong
 
 
 async def eventual(db: Database) -> None:

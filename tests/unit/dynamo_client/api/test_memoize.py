@@ -8,15 +8,19 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
+from functools import wraps
+from hashlib import sha256
 from itertools import count
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
+from drivers.table_operations import enter, settle
 
-from dynamo_client import Client, InvalidRequest, sync
+from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync, typed
 from dynamo_client._requests.call_keys import CallKeys
 from dynamo_node import ThreadedCluster
 
@@ -62,11 +66,128 @@ def test_arguments_that_differ_have_different_keys() -> None:
             keys.build((), {"page": opaque})
 
 
-def test_another_process_builds_the_same_key() -> None:
-    call = "CallKeys(statistics.mean, None).build(({*'abcdef'},), {})"
-    code = f"import statistics; from {CallKeys.__module__} import CallKeys; print({call})"
-    run = [sys.executable, "-c", code]
-    assert len({subprocess.check_output(run, env={"PYTHONHASHSEED": seed}) for seed in "12"}) == 1
+SCRIPT = """
+import functools, time
+from dynamo_client._requests.call_keys import CallKeys
+
+def retry(times, errors, sleep=time.sleep):
+    def decorate(function):
+        @functools.wraps(function)
+        def call(*args):
+            return times, errors, sleep, function(*args)
+        return call
+    return decorate
+
+def print_key(function):
+    print(CallKeys(function, None).build(({*"abcdef"},), {}))
+    return function
+
+@print_key
+@retry(3, (OSError,))
+@retry(2.0, KeyError)
+def find(names, kind=int):
+    return [name[1:, ...] for name in names if name in {"a", "b", "c"}]
+
+for rate in 1, 160:
+    @print_key
+    def price(names):
+        return rate
+"""
+
+
+def test_another_process_builds_the_same_key_for_the_same_function(tmp_path: Path) -> None:
+    def run(script: str, seed: str) -> list[bytes]:
+        (tmp_path / "app.py").write_text(script)
+        command = [sys.executable, tmp_path / "app.py"]
+        return subprocess.check_output(command, env={"PYTHONHASHSEED": seed}).split()
+
+    first = run(SCRIPT, "1")
+    assert len(set(first)) == 3
+    assert run("# moved by a line" + SCRIPT, "2")[:2] == first[:2]
+    assert run(SCRIPT.replace(" in {", " not in {"), "1")[0] != first[0]
+
+
+def convert(rate: Any) -> Any:
+    def decorate(function: Any) -> Any:
+        @wraps(function)
+        def call(*args: Any) -> Any:
+            return function(*args), rate
+
+        return call
+
+    return decorate
+
+
+class Converter:
+    def __init__(self, function: Any, rate: Any) -> None:
+        wraps(function)(self)
+        self.rate = rate
+
+    def __call__(self) -> Any:
+        return self.rate
+
+
+def bind_default(value: Any) -> Any:
+    def find(value: Any = value) -> Any:
+        return value
+
+    return find
+
+
+def bind_keyword(value: Any) -> Any:
+    def find(*, value: Any = value) -> Any:
+        return value
+
+    return find
+
+
+def bind_attribute(value: Any) -> Any:
+    @wraps(search)
+    def call() -> Any:
+        return call.value
+
+    call.value = value
+    return call
+
+
+def load_plugin(value: Any) -> Any:
+    variables = {"__name__": "plugin", "value": value}
+    exec("def find(): return value", variables)
+    return variables["find"]
+
+
+def test_functions_that_differ_in_any_layer_have_different_keys() -> None:
+    values = [1, 1.0, 160, "1", (1,), {}, {}, object(), object(), Point(1, 2), min, max, [].pop]
+    values += [[].pop, KeyError, OSError, search, convert, lambda: 1, lambda: 2, convert(1)]
+    factories = [
+        *(bind_default, bind_keyword, bind_attribute, load_plugin),
+        lambda value: convert(value)(search),
+        lambda value: convert(1)(convert(value)(search)),
+        lambda value: convert(2)(bind_default(value)),
+        lambda value: Converter(search, value),
+    ]
+    functions = [search, *(build(value) for build in factories for value in values)]
+    assert len({CallKeys(each, None).build((), {}) for each in functions}) == len(functions)
+
+
+def test_a_function_that_cannot_be_shared_says_so_once(caplog: Any) -> None:
+    def lonely(client: Any = object()) -> None:  # noqa: B008
+        """Its default has no description."""
+
+    assert len({CallKeys(lonely, "named").build((), {}) for _ in range(2)}) == 1
+    assert not caplog.records
+    assert len({CallKeys(lonely, None).build((), {}) for _ in range(2)}) == 2
+    assert ["name=" in each for each in caplog.messages] == [True]
+
+
+def test_a_key_of_release_0_9_is_not_read() -> None:
+    name = f"{__name__}:count_calls"
+    released = "memoize:" + sha256(ascii((name, [])).encode()).hexdigest()
+    assert released not in [CallKeys(count_calls, each).build((), {}) for each in (None, name)]
+
+
+def count_calls() -> None:
+    """Only its name matters."""
 
 
 def test_a_result_is_reused_until_it_expires(cluster: ThreadedCluster) -> None:
@@ -119,3 +240,70 @@ async def test_an_async_function_and_misuse(cluster: ThreadedCluster) -> None:
         for ttl in draw, None, 0, "keep":
             with pytest.raises(InvalidRequest, match="ttl"):
                 cache.memoize(ttl)
+
+
+CLIENTS = [connect, Client, sync.connect, sync.Client]
+
+
+class Quote(pydantic.BaseModel):
+    cents: int
+
+
+def memoize(db: Any, table: Any, function: Any, **options: Any) -> Any:
+    async def call(product: str) -> Any:
+        return function(product)
+
+    return table.memoize("1h", **options)(call if hasattr(db, "__aenter__") else function)
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize(
+    ("opener", "name"),
+    [("mapping", "results"), ("strong", "ledger"), ("table", "session"), ("table", "cart")],
+)
+async def test_one_result_is_invalidated(
+    cluster: ThreadedCluster, client: Any, opener: str, name: str
+) -> None:
+    async with enter(client(cluster.seeds, timeout_ms=20_000)) as db:
+        numbers = count()
+        table = getattr(db, opener)(name, typed(Quote))
+        quote = memoize(db, table, lambda product: Quote(cents=next(numbers)))
+        await settle(quote.invalidate("a"))
+        assert [(await settle(quote(each))).cents for each in "abab"] == [0, 1, 0, 1]
+        await settle(quote.invalidate(product="a"))
+        assert [(await settle(quote(each))).cents for each in "abab"] == [2, 1, 2, 1]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_a_result_that_cannot_be_stored_or_decoded_fails_no_call(
+    cluster: ThreadedCluster, client: Any, caplog: Any
+) -> None:
+    async with enter(client(cluster.seeds, timeout_ms=20_000)) as db:
+        cache = db.mapping("results")
+        results = {"model": Quote(cents=1), "huge": bytes(2 << 20), "old": "a shape of old"}
+        find = memoize(db, cache, lambda product: results[product], name=str(client))
+        assert [await settle(find(each)) for each in results] == [*results.values()]
+        assert caplog.text.count("Cannot store") == 2
+        cache = db.mapping("results", typed(Quote))
+        find = memoize(db, cache, lambda product: Quote(cents=2), name=str(client))
+        assert [await settle(find("old")) for _ in range(2)] == [Quote(cents=2)] * 2
+        assert caplog.text.count("Cannot read") == 1
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_an_outage(client: Any) -> None:
+    def stop(product: str) -> str:
+        cluster.stop("n1")
+        return product
+
+    with ThreadedCluster(1) as cluster:
+        async with enter(client(cluster.seeds, timeout_ms=1000)) as db:
+            cache = db.strong("ledger")
+            strict = memoize(db, cache, stop)
+            assert await settle(strict("computed")) == "computed"
+            with pytest.raises(Unavailable):
+                await settle(strict("computed"))
+            lenient = memoize(db, cache, lambda product: product, ignore_outages=True)
+            assert await settle(lenient("direct")) == "direct"
+            with pytest.raises(Unavailable):
+                await settle(lenient.invalidate("direct"))
