@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from dynamo.codecs.values import MSGPACK
 from dynamo.errors import InvalidRequest
+from dynamo.toolkit.inputs.parquet_columns import list_added_fields
 from dynamo.toolkit.inputs.records import Record, find_field, list_fields, respell_fields
 from dynamo.toolkit.inputs.source import Source
 from dynamo.toolkit.inputs.wrapped_rows import KeyedRow
@@ -51,7 +52,7 @@ class DynamoDBReader(RowReader):
             return source.format != "json" and find_field(record, "key_base64") is not None
         if source.format == "parquet" and record.keys() >= _PARQUET_COLUMNS:
             return True
-        fields = respell_fields(record, FIELDS).keys()
+        fields = respell_fields(record, FIELDS).keys() - (list_added_fields(record) - set(FIELDS))
         has_key = find_field(record, self._names[0]) is not None
         return not has_key and bool(fields & {"key", "key_base64"}) and fields <= set(FIELDS)
 

@@ -4,13 +4,16 @@ import reprlib
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
 from dynamo.errors import InvalidRequest
-from dynamo.toolkit.inputs.dynamodb import list_data_files
+from dynamo.toolkit.inputs.dynamodb import DataFile, list_data_files
 from dynamo.toolkit.inputs.errors import BadRecord, InputError, warn
+from dynamo.toolkit.inputs.parquet_columns import drop_added_fields
+from dynamo.toolkit.inputs.parquet_folders import FolderColumns, find_folder_columns, list_parts
 from dynamo.toolkit.inputs.records import (
     Record,
     find_field,
@@ -103,13 +106,11 @@ class RowReader:
             with open_source(sys.stdin.buffer, self._options.encoding) as source:
                 yield from self._read_source(source)
             return
-        if not (files := list_data_files(Path(name))):
-            raise InvalidRequest(
-                f"{name} is a directory without DynamoDB export files (data/*.json.gz); "
-                "name a file, or use `dynamo restore` for a snapshot"
-            )
-        for file in files:
-            yield from file.read(self._read_source, self._options.encoding)
+        for file, columns in _list_files(Path(name)):
+            yield from file.read(partial(self._read_part, columns), self._options.encoding)
+
+    def _read_part(self, columns: FolderColumns, source: Source) -> Iterator[Row | None]:
+        return self._read_source(replace(source, folder_columns=columns))
 
     def _read_source(self, source: Source) -> Iterator[Row | None]:
         """Yield None for a skipped row, which a manifest counts too."""
@@ -237,9 +238,21 @@ class RowReader:
             self._seen.add(fingerprint)
 
 
+def _list_files(path: Path) -> list[tuple[DataFile, FolderColumns]]:
+    """Return the files of a DynamoDB export or a Parquet data set, or the one that is named."""
+    files = [(file, find_folder_columns(Path(file.name))) for file in list_data_files(path)]
+    files = files or [(DataFile(str(part.path)), part.columns) for part in list_parts(path)]
+    if not files:
+        raise InvalidRequest(
+            f"{path} is a directory without Parquet files or DynamoDB export files "
+            "(data/*.json.gz); name a file, or use `dynamo restore` for a snapshot"
+        )
+    return files
+
+
 def parse_export_record(source: Source, record: Record) -> Row:
     """Parse a record of `dynamo export`, in any format. Raises InvalidRequest."""
-    record = respell_fields(record, _EXPORT_FIELDS)
+    record = respell_fields(drop_added_fields(record, _EXPORT_FIELDS), _EXPORT_FIELDS)
     if "value_format" in record:
         record = parse_cells(record)
     elif source.format == "parquet":

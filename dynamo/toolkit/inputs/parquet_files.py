@@ -11,6 +11,7 @@ from typing import Any
 
 from dynamo.toolkit.inputs import sizes
 from dynamo.toolkit.inputs.errors import InputError
+from dynamo.toolkit.inputs.parquet_columns import complete_rows
 from dynamo.toolkit.inputs.parquet_probe import BUFFER_BYTES, COPIES, RowProbe
 from dynamo.toolkit.inputs.parquet_values import RowConverter
 from dynamo.toolkit.inputs.source import Source
@@ -39,10 +40,10 @@ def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
                 raise ValueError(f"column names repeat in {names}")
             page_bytes = _choose_page_bytes(source, file)
             with RowProbe(source.stream, sizes.RECORD_MEMORY_BYTES_MAX, page_bytes) as probe:
-                yield from _read_rows(source, file, probe)
+                yield from complete_rows(source, file, _read_rows(source, file, probe))
     except InputError:
         raise
-    except (OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
+    except (IndexError, OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
         raise InputError(
             source.name, None, f"cannot be read as Parquet: {error}; export the file again"
         ) from error

@@ -5,9 +5,9 @@ The content decides the format, because the first release wrote JSON Lines under
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Literal
 
@@ -62,6 +62,8 @@ class Source:
     """Whether a record with a known end yields a `BadRecord` instead of raising its error."""
     packed_bytes: int = 0
     """See `Unpacked`."""
+    folder_columns: Mapping[str, object] = field(default_factory=dict)
+    """What the `name=value` folders around a Parquet file add to each of its rows."""
 
     def pieces(self, *, lossy: bool = False) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed PIECE_CHARS."""

@@ -901,6 +901,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.toolkit.inputs.json_files:DOCUMENT_MEMORY_BYTES_MAX": "a whole JSON document",
     "dynamo.toolkit.inputs.dynamodb:MANIFEST_BYTES_MAX": "a manifest of a DynamoDB export",
     "dynamo.toolkit.inputs.dynamodb:DATA_FILES_MAX": "files of a DynamoDB export",
+    "dynamo.toolkit.inputs.parquet_folders:FILES_MAX": "files of a Parquet data set",
     "dynamo.toolkit.inputs.source:Source.chars_max": "a lower limit on one file's records",
     "dynamo.toolkit.inputs.source:ROW_CHARS_MAX": "a row of delimited text",
     "dynamo.toolkit.inputs.numbers:CHARS_MAX": "a number or a date in a file",

@@ -18,6 +18,7 @@ from dynamo.errors import DynamoError, InvalidRequest, KeyTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dynamo.toolkit.inputs.compression import join_pieces
 from dynamo.toolkit.inputs.errors import InputError
+from dynamo.toolkit.inputs.parquet_columns import drop_added_fields
 from dynamo.toolkit.inputs.records import Record, read_records, respell_fields
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.transactions.errors import ConditionFailed
@@ -259,7 +260,7 @@ def _read_writes(stream: IO[bytes], is_exact: bool) -> Iterator[tuple[Write, int
             records = read_records(source, ("key", "value"), exact_numbers=is_exact)
             for number, record in records:
                 try:
-                    write = _parse_write(respell_fields(record, FIELDS))
+                    write = _parse_write(respell_fields(drop_added_fields(record, FIELDS), FIELDS))
                     size = len(encode_field("value", list(write)))
                 except InvalidRequest as error:
                     error.args = (f"line {number}: {error}",)
@@ -275,7 +276,7 @@ def _read_keys(stream: IO[bytes]) -> list[tuple[str, str]]:
     try:
         with open_source(stream) as source:
             for number, raw in read_records(source, ("key",)):
-                record = respell_fields(raw, FIELDS)
+                record = respell_fields(drop_added_fields(raw, ("key", "sort_key")), FIELDS)
                 if record.keys() - {"sort_key"} != {"key"}:
                     raise InvalidRequest(
                         f"line {number}: expected key, and optionally sort_key; "

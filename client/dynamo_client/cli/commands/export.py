@@ -32,7 +32,8 @@ ImportFile = Annotated[
     str,
     typer.Argument(
         metavar="FILE",
-        help="JSON Lines, JSON, CSV, TSV, XLSX, Parquet or a DynamoDB export; - for stdin.",
+        help="JSON Lines, JSON, CSV, TSV, XLSX, a Parquet file or folder, or a DynamoDB export; "
+        "- for stdin.",
     ),
 ]
 

@@ -8,6 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import pandas
 import pytest
 from typer.testing import CliRunner
 
@@ -200,6 +201,15 @@ def test_a_ttl_out_of_range_fails_only_its_own_write(db: sync.Database, name: st
     assert [at for at in range(len(ttls)) if f"ends {at}" in table] == [1, 4, 5]
     (error,) = table.batch_put([("ends 0", 0, None, b"", 0.5)])
     assert isinstance(error, InvalidRequest)
+
+
+def test_a_frames_index_is_no_unknown_field_of_a_batch(seeds: str, db: sync.Database) -> None:
+    frame = pandas.DataFrame({"key": ["sliced"], "value": [1]}, pandas.RangeIndex(5, 6))
+    for command, columns in ("batch-put", ["key", "value"]), ("batch-delete", ["key"]):
+        arguments = ["--seeds", seeds, command, "session"]
+        result = CliRunner().invoke(app, arguments, input=frame[columns].to_parquet())
+        assert result.exit_code == 0, result.output
+        assert ("sliced" in db.table("session")) == (command == "batch-put")
 
 
 def test_a_table_records_a_codec_object(db: sync.Database) -> None:

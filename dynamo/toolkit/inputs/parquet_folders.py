@@ -1,0 +1,114 @@
+"""Find the parts of a Parquet data set, and the columns that are only in its folders' names.
+
+The layout is Hive's, which Spark, pandas and DuckDB write too: `sales/year=2024/part-0.parquet`.
+The tests compare the result with that of `pyarrow.dataset`. That is not used here, because it reads
+`zip=01234` as 1234, skips `_id=7/`, and decodes files without the limits of `parquet_probe`.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from itertools import islice, takewhile
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+from urllib.parse import unquote
+
+from dynamo.toolkit.inputs.errors import InputError
+
+FILES_MAX = 1_000_000
+"""Raising it admits larger data sets, and lets a wrong folder take longer to be refused."""
+
+FolderColumns: TypeAlias = dict[str, str | int | None]
+
+_NULL = "__HIVE_DEFAULT_PARTITION__"
+_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
+_VERSIONED = "so some of its files may hold deleted rows; write its rows to plain Parquet first"
+_UNUSABLE = {
+    "_delta_log": f"it is a Delta Lake table, {_VERSIONED}",
+    ".hoodie": f"it is a Hudi table, {_VERSIONED}",
+    "metadata/*.metadata.json": f"it is an Iceberg table, {_VERSIONED}",
+    "_temporary/*": "its `_temporary` folder shows that the writer has not finished; run it again",
+}
+
+
+class Part(NamedTuple):
+    """A file, and the values that its folders give to all its rows."""
+
+    path: Path
+    columns: FolderColumns
+
+
+def list_parts(folder: Path) -> list[Part]:
+    """Return the parts in a fixed order, or none if there is no Parquet file.
+
+    Raises InputError or OSError.
+    """
+    files = [*islice(_walk(folder), FILES_MAX + 1)]
+    others = [file for file in files if not _is_parquet(file)]
+    if len(others) == len(files):
+        return []
+    for pattern, problem in _UNUSABLE.items():
+        if any(folder.glob(pattern)):
+            raise InputError(str(folder), None, problem)
+    if len(files) > FILES_MAX:
+        raise InputError(str(folder), None, f"it has over {FILES_MAX:,} files; name its subfolders")
+    if others:
+        problem = f"{others[0]} is not Parquet, unlike other files here; move it, or name one file"
+        raise InputError(str(folder), None, problem)
+    outer = _list_outer_names(folder)
+    columns = [_parse_names([*outer, *file.relative_to(folder).parts[:-1]]) for file in files]
+    _convert_integers(columns)
+    return [*map(Part, files, columns)]
+
+
+def find_folder_columns(file: Path) -> FolderColumns:
+    """Return the columns of a part that is read alone."""
+    columns = _parse_names(_list_outer_names(file.parent))
+    _convert_integers([columns])
+    return columns
+
+
+def _walk(folder: Path) -> Iterator[Path]:
+    """Skip what writers leave beside the parts: `_SUCCESS`, `.crc` files and empty markers."""
+    for path in sorted(folder.iterdir()):
+        if path.name.startswith(".") or (path.name.startswith("_") and "=" not in path.name):
+            continue
+        if path.is_dir():
+            yield from _walk(path)
+        elif path.stat().st_size or path.suffix == ".parquet":
+            yield path
+
+
+def _is_parquet(file: Path) -> bool:
+    """Hive's parts have no extension."""
+    with file.open("rb") as stream:
+        return stream.read(4) == b"PAR1"
+
+
+def _list_outer_names(folder: Path) -> list[str]:
+    """Return the `name=value` folders at the end of the path."""
+    names = Path(os.path.abspath(folder)).parts  # a link keeps its own name
+    return [*takewhile(lambda name: "=" in name, reversed(names))][::-1]
+
+
+def _parse_names(names: list[str]) -> FolderColumns:
+    columns: FolderColumns = {}
+    for each in names:
+        name, separator, value = each.partition("=")
+        if name and separator:
+            columns[unquote(name)] = None if value == _NULL else unquote(value)
+    return columns
+
+
+def _convert_integers(parts: list[FolderColumns]) -> None:
+    """A column stays text unless each of its values is exactly how an integer is written."""
+    texts = {
+        name
+        for columns in parts
+        for name, value in columns.items()
+        if isinstance(value, str) and not _INTEGER.fullmatch(value)
+    }
+    for columns in parts:
+        for name, value in columns.items():
+            if value is not None and name not in texts:
+                columns[name] = int(value)
