@@ -734,6 +734,17 @@ class Table(Memoizing, Generic[V, Current]):
 
         return BatchWriter(self, timeout_ms)
 
+    async def _read_result(self, key: str) -> Any:
+        self._check_memoize()
+        return await self.get(key)
+
+    def _check_memoize(self) -> None:
+        """Refuse a table that can never store a result, before the memoized function runs."""
+        if self._documents:
+            raise InvalidRequest(
+                f"{self.name} is a CRDT table; use counter, set or map instead of memoize"
+            )
+
     def _encode_write(self, write: Write[Any]) -> Write[Any]:
         place = self._operations.place(self._handle.table, write.key, write.sort_key)
         if (value := write.value) is not REMOVED:

@@ -42,7 +42,10 @@ class CallKeys:
         if not isinstance(name, str | None):
             raise InvalidRequest(f"name must be str, not {type(name).__name__}")
         self._name = name or _identify(function)
-        self._signature = inspect.signature(function, follow_wrapped=False)
+        try:
+            self._signature = inspect.signature(function, follow_wrapped=False)
+        except ValueError:  # a callable written in C, such as the wrapper of functools.cache
+            self._signature = inspect.signature(lambda *args, **kwargs: None)
 
     def build(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Raises InvalidRequest for an unsupported argument, and TypeError as the call would."""

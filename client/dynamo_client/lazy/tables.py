@@ -161,6 +161,7 @@ class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V,
     query = forward_iterator(Table[V, Current].query)
     scan = forward_iterator(Table[V, Current].scan)
     watch = forward_iterator(Table[V, Current].watch)
+    _read_result = forward(Table[V, Current]._read_result)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter."""

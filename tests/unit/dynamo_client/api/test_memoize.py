@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
-from functools import wraps
+from functools import lru_cache, wraps
 from hashlib import sha256
 from itertools import count
 from pathlib import Path, PurePath
@@ -165,6 +165,7 @@ def test_functions_that_differ_in_any_layer_have_different_keys() -> None:
         lambda value: convert(1)(convert(value)(search)),
         lambda value: convert(2)(bind_default(value)),
         lambda value: Converter(search, value),
+        lambda value: lru_cache(bind_default(value)),
     ]
     functions = [search, *(build(value) for build in factories for value in values)]
     assert len({CallKeys(each, None).build((), {}) for each in functions}) == len(functions)
