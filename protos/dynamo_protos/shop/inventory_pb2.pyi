@@ -75,21 +75,25 @@ class GetAvailabilityRequest(_message.Message):
 
     PRODUCT_IDS_FIELD_NUMBER: _builtins.int
     CHANNEL_FIELD_NUMBER: _builtins.int
+    PARTIAL_AFTER_MS_FIELD_NUMBER: _builtins.int
     channel: _builtins.str
     """Optional sales channel for `available`."""
+    partial_after_ms: _builtins.int
+    """Optional: leave out the products whose stock cannot be read within this time, instead of failing."""
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """1 to 50."""
+        """1 to 500."""
 
     def __init__(
         self,
         *,
         product_ids: _abc.Iterable[_builtins.str] | None = ...,
         channel: _builtins.str = ...,
+        partial_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "product_ids", b"product_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "partial_after_ms", b"partial_after_ms", "product_ids", b"product_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -600,16 +600,22 @@ class PromotionList(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROMOTIONS_FIELD_NUMBER: _builtins.int
+    UNCOUNTED_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def promotions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Promotion]: ...
+    @_builtins.property
+    def uncounted_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Output only: the promotions whose `redemptions` could not be read."""
+
     def __init__(
         self,
         *,
         promotions: _abc.Iterable[Global___Promotion] | None = ...,
+        uncounted_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["promotions", b"promotions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["promotions", b"promotions", "uncounted_ids", b"uncounted_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -232,8 +232,11 @@ class BatchGetRatingsRequest(_message.Message):
 
     PRODUCT_IDS_FIELD_NUMBER: _builtins.int
     WITH_VARIANTS_FIELD_NUMBER: _builtins.int
+    PARTIAL_AFTER_MS_FIELD_NUMBER: _builtins.int
     with_variants: _builtins.bool
     """Include the reviews of each product's other variants that are on sale."""
+    partial_after_ms: _builtins.int
+    """Optional: leave out the ratings that cannot be read within this time, instead of failing."""
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -241,10 +244,11 @@ class BatchGetRatingsRequest(_message.Message):
         *,
         product_ids: _abc.Iterable[_builtins.str] | None = ...,
         with_variants: _builtins.bool = ...,
+        partial_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["product_ids", b"product_ids", "with_variants", b"with_variants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partial_after_ms", b"partial_after_ms", "product_ids", b"product_ids", "with_variants", b"with_variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -45,6 +45,11 @@ class SearchServiceStub(object):
                 request_serializer=dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.FromString,
                 _registered_method=True)
+        self.ListAlternatives = channel.unary_unary(
+                '/shop.v1.SearchService/ListAlternatives',
+                request_serializer=dynamo__protos_dot_shop_dot_search__pb2.ListAlternativesRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_search__pb2.Alternatives.FromString,
+                _registered_method=True)
         self.Suggest = channel.unary_unary(
                 '/shop.v1.SearchService/Suggest',
                 request_serializer=dynamo__protos_dot_shop_dot_search__pb2.SuggestRequest.SerializeToString,
@@ -74,6 +79,13 @@ class SearchServiceServicer(object):
 
     def GetIndexedProducts(self, request, context):
         """Returns the index's copies of products, which may be stale. It does not need the store.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAlternatives(self, request, context):
+        """Returns what could be bought in place of some products. Like GetIndexedProducts, it may be stale.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -112,6 +124,11 @@ def add_SearchServiceServicer_to_server(servicer, server):
                     servicer.GetIndexedProducts,
                     request_deserializer=dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.SerializeToString,
+            ),
+            'ListAlternatives': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAlternatives,
+                    request_deserializer=dynamo__protos_dot_shop_dot_search__pb2.ListAlternativesRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_search__pb2.Alternatives.SerializeToString,
             ),
             'Suggest': grpc.unary_unary_rpc_method_handler(
                     servicer.Suggest,
@@ -183,6 +200,33 @@ class SearchService(object):
             '/shop.v1.SearchService/GetIndexedProducts',
             dynamo__protos_dot_shop_dot_search__pb2.GetIndexedProductsRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_catalog__pb2.BatchGetProductsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAlternatives(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.SearchService/ListAlternatives',
+            dynamo__protos_dot_shop_dot_search__pb2.ListAlternativesRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_search__pb2.Alternatives.FromString,
             options,
             channel_credentials,
             insecure,

@@ -36,6 +36,8 @@ class SearchServiceStub:
     """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
     GetIndexedProducts: _grpc.UnaryUnaryMultiCallable[_search_pb2.GetIndexedProductsRequest, _catalog_pb2.BatchGetProductsResponse]
     """Returns the index's copies of products, which may be stale. It does not need the store."""
+    ListAlternatives: _grpc.UnaryUnaryMultiCallable[_search_pb2.ListAlternativesRequest, _search_pb2.Alternatives]
+    """Returns what could be bought in place of some products. Like GetIndexedProducts, it may be stale."""
     Suggest: _grpc.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]
     """Completes the last word of a query."""
     GetIndexStatus: _grpc.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]
@@ -50,6 +52,8 @@ class SearchServiceAsyncStub(SearchServiceStub):
     """Returns a page of the matches. UNAVAILABLE with reason INDEXING until the first index is built."""
     GetIndexedProducts: _aio.UnaryUnaryMultiCallable[_search_pb2.GetIndexedProductsRequest, _catalog_pb2.BatchGetProductsResponse]  # type: ignore[assignment]
     """Returns the index's copies of products, which may be stale. It does not need the store."""
+    ListAlternatives: _aio.UnaryUnaryMultiCallable[_search_pb2.ListAlternativesRequest, _search_pb2.Alternatives]  # type: ignore[assignment]
+    """Returns what could be bought in place of some products. Like GetIndexedProducts, it may be stale."""
     Suggest: _aio.UnaryUnaryMultiCallable[_search_pb2.SuggestRequest, _search_pb2.SuggestResponse]  # type: ignore[assignment]
     """Completes the last word of a query."""
     GetIndexStatus: _aio.UnaryUnaryMultiCallable[_search_pb2.GetIndexStatusRequest, _search_pb2.IndexStatus]  # type: ignore[assignment]
@@ -73,6 +77,14 @@ class SearchServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_catalog_pb2.BatchGetProductsResponse, _abc.Awaitable[_catalog_pb2.BatchGetProductsResponse]]:
         """Returns the index's copies of products, which may be stale. It does not need the store."""
+
+    @_abc_1.abstractmethod
+    def ListAlternatives(
+        self,
+        request: _search_pb2.ListAlternativesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_search_pb2.Alternatives, _abc.Awaitable[_search_pb2.Alternatives]]:
+        """Returns what could be bought in place of some products. Like GetIndexedProducts, it may be stale."""
 
     @_abc_1.abstractmethod
     def Suggest(

@@ -1,4 +1,8 @@
-"""Read and write many items of a table."""
+"""Read and write many items of a table.
+
+The items of a batch have different owners, so each can fail alone. A caller that shows or uses them
+separately takes a result for each. One that adds them up or writes after reading needs them all.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar, cast
@@ -39,23 +43,37 @@ class ItemBatch:
             await write_batch(self._table, part, Deadline(TIMEOUT_MS))
 
 
+async def read_each(
+    table: Table, ids: Sequence[str], r: int | None, deadline: Deadline
+) -> dict[str, Item | DynamoError]:
+    """Return each item, or the error of reading it, by id."""
+    results = await table.batch_get(ids, r=r, timeout_ms=deadline.left_ms())
+    return dict(zip(ids, results, strict=True))
+
+
+async def read_each_strong(
+    table: StrongTable, ids: Sequence[str], deadline: Deadline
+) -> dict[str, StrongItem | DynamoError]:
+    """Like `read_each`, for any number of strong items."""
+    items: dict[str, StrongItem | DynamoError] = {}
+    for part in split_batches(ids, BATCH_ITEMS):
+        results = await table.batch_get(part, timeout_ms=deadline.left_ms())
+        items.update(zip(part, results, strict=True))
+    return items
+
+
 async def read_batch(
     table: Table, ids: Sequence[str], r: int | None, deadline: Deadline
 ) -> dict[str, Item]:
-    """Read items by id. Raises the first item's DynamoError."""
-    results = await table.batch_get(ids, r=r, timeout_ms=deadline.left_ms())
-    return dict(zip(ids, require_success(results), strict=True))
+    """Like `read_each`, for a caller that needs every item. Raises the first DynamoError."""
+    return require_all(await read_each(table, ids, r, deadline))
 
 
 async def read_strong_batch(
     table: StrongTable, ids: Sequence[str], deadline: Deadline
 ) -> dict[str, StrongItem]:
-    """Read any number of strong items by id. Raises the first item's DynamoError."""
-    items: dict[str, StrongItem] = {}
-    for part in split_batches(ids, BATCH_ITEMS):
-        results = await table.batch_get(part, timeout_ms=deadline.left_ms())
-        items.update(zip(part, require_success(results), strict=True))
-    return items
+    """Like `read_batch`, for any number of strong items."""
+    return require_all(await read_each_strong(table, ids, deadline))
 
 
 async def write_batch(table: Table, writes: Sequence[Write], deadline: Deadline) -> None:
@@ -70,3 +88,13 @@ def require_success(results: Sequence[T | DynamoError]) -> Sequence[T]:
         if isinstance(result, DynamoError):
             raise result
     return cast("Sequence[T]", results)
+
+
+def require_all(results: Mapping[str, T | DynamoError]) -> dict[str, T]:
+    """Like `require_success`, for results by id."""
+    return dict(zip(results, require_success(list(results.values())), strict=True))
+
+
+def drop_errors(results: Mapping[str, T | DynamoError]) -> dict[str, T]:
+    """Return the results of the items that could be read."""
+    return {id: each for id, each in results.items() if not isinstance(each, DynamoError)}

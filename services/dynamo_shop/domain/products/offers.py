@@ -16,7 +16,12 @@ _PREFIX = "offer:"
 
 def build_offer_id(seller_id: str, product_id: str) -> str:
     """Hash the product id, so that the result is a valid id whatever its length."""
-    return f"{_PREFIX}{seller_id}:{hashlib.sha256(product_id.encode()).hexdigest()[:13]}"
+    return f"{_PREFIX}{seller_id}:{hash_product_id(product_id)}"
+
+
+def hash_product_id(product_id: str) -> str:
+    """Return the last part of the ids of a product's offers."""
+    return hashlib.sha256(product_id.encode()).hexdigest()[:13]
 
 
 def is_offer(product_id: str) -> bool:

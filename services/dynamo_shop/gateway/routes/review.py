@@ -1,6 +1,6 @@
 """Product reviews. Only staff see the reviewers' user ids."""
 
-from dynamo_shop.gateway.route import ALL, USER_ID, Route
+from dynamo_shop.gateway.route import USER_ID, Route
 
 LIST_REVIEWS = Route(
     "GET /api/products/{product_id}/reviews",
@@ -41,7 +41,7 @@ ROUTES = (
         "review.BatchGetRatings",
         "browse",
         "Get the ratings of several products.",
-        accept=ALL,
+        accept=("product_ids", "with_variants"),
         cache_s=30,
     ),
     Route(

@@ -1,58 +1,57 @@
 """Which tiles are sold out, and which variants can stand in for them.
 
-Search knows nothing of holds, quotas and sellers' offers. Tiles therefore ask the inventory, and
-all pages of a process share the answers for a few seconds.
+Search knows nothing of holds, quotas and sellers' stock. Tiles therefore ask the inventory, and all
+pages of a process share the answers for a few seconds. Search does name the variants and offers of
+sold-out products, so one more batch reads the stock of all these alternatives.
+
+A product whose stock cannot be read is left out of the results, and affects no other product.
 """
 
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from dynamo_protos.shop.catalog_pb2 import Product
+from dynamo_shop.domain.products.offers import is_product_or_its_offer
 from dynamo_shop.gateway.routes.catalog import list_group
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
-from dynamo_shop.gateway.storefront.view import View
+from dynamo_shop.gateway.storefront.view import Availability, View
 from dynamo_shop.util.concurrency import for_each, split_batches
 
 LOOKUP_CONCURRENCY = 8
+STOCK_BATCH_SIZE = 500
+"""The limit of GetAvailability."""
 
 
-async def find_sold_out(view: View, products: Sequence[Product]) -> dict[str, Sequence[Product]]:
-    """Map the id of each product that neither the shop nor a seller has to its variants in stock.
+class _Alternatives(NamedTuple):
+    variants: list[Product]
+    offered_ids: set[str]
+    """The products that a seller may have in stock."""
 
-    The variants have only an id, attributes and a price. Raises PeerFailed.
-    """
-    cache = view.shared.sold_out
+
+async def check_availability(view: View, products: Sequence[Product]) -> dict[str, Availability]:
+    """Return each product's availability by id, which may be cached. Raises PeerFailed."""
+    cache = view.shared.availability
     unknown = [each for each in products if cache.peek(each.product_id) is None]
-    available = await _select_available(view, [each.product_id for each in unknown])
-
-    async def check(product: Product) -> None:
-        is_sold = product.product_id in available or await _is_offered(view, product)
-        variants = [] if is_sold else await _list_available_variants(view, product)
-        cache.put(product.product_id, (not is_sold, variants))
-
-    await for_each(unknown, check, LOOKUP_CONCURRENCY)
-    known = {each.product_id: cache.peek(each.product_id) or (False, ()) for each in products}
-    return {id: variants for id, (is_sold_out, variants) in known.items() if is_sold_out}
+    for id, availability in (await _read_availability(view, unknown, with_variants=True)).items():
+        cache.put(id, availability)
+    cached = {each.product_id: cache.peek(each.product_id) for each in products}
+    return {id: availability for id, availability in cached.items() if availability}
 
 
 async def select_sold_out(view: View, products: Sequence[Product]) -> set[str]:
     """Return the ids of those that neither the shop nor a seller has now. Raises PeerFailed."""
-    available = await _select_available(view, [each.product_id for each in products])
-    sold_out = set()
-
-    async def check(product: Product) -> None:
-        if product.product_id not in available and not await _is_offered(view, product):
-            sold_out.add(product.product_id)
-
-    await for_each(products, check, LOOKUP_CONCURRENCY)
-    return sold_out
+    found = await _read_availability(view, products, with_variants=False)
+    return {id for id, availability in found.items() if availability.is_sold_out}
 
 
 async def read_stocks(view: View, ids: Iterable[str]) -> None:
     """Add these products to `view.stocks`, which a page reads only once. Raises PeerFailed."""
     unknown = [id for id in dict.fromkeys(ids) if id not in view.stocks]
-    for batch in split_batches(unknown, CATALOG_BATCH_SIZE):
-        found = await view.visit.call("inventory.GetAvailability", product_ids=batch)
-        view.stocks |= {each.product_id: each for each in found.stocks}
+    for batch in split_batches(unknown, STOCK_BATCH_SIZE):
+        found = await view.visit.call(
+            "inventory.GetAvailability", product_ids=batch, partial_after_ms=view.partial_after_ms
+        )
+        view.stocks |= dict.fromkeys(batch) | {each.product_id: each for each in found.stocks}
 
 
 async def list_variants(view: View, group_id: str) -> list[Product]:
@@ -64,25 +63,56 @@ async def list_variants(view: View, group_id: str) -> list[Product]:
     return await list_group(list_page, group_id)
 
 
-async def _select_available(view: View, ids: Sequence[str]) -> set[str]:
-    await read_stocks(view, ids)
-    return {id for id in ids if view.stocks[id].available > 0}
+async def _read_availability(
+    view: View, products: Sequence[Product], *, with_variants: bool
+) -> dict[str, Availability]:
+    await read_stocks(view, (each.product_id for each in products))
+    readable = [each for each in products if view.stocks[each.product_id] is not None]
+    found = {each.product_id: Availability(is_sold_out=False) for each in readable}
+    lacking = [each for each in readable if not _has_stock(view, each.product_id)]
+    for batch in split_batches(lacking, CATALOG_BATCH_SIZE):
+        group_ids = {each.group_id for each in batch if each.group_id and with_variants}
+        alternatives = await _find_alternatives(view, batch, group_ids)
+        offered_ids = await _select_offered(view, alternatives.offered_ids)
+        in_stock = [each for each in alternatives.variants if _has_stock(view, each.product_id)]
+        for product in batch:
+            if product.product_id not in offered_ids:
+                variants = [each for each in in_stock if each.group_id == product.group_id]
+                found[product.product_id] = Availability(is_sold_out=True, variants=variants)
+    return found
 
 
-async def _list_available_variants(view: View, product: Product) -> list[Product]:
-    if not product.group_id:
-        return []
-    group = await list_variants(view, product.group_id)
-    available = await _select_available(view, [each.product_id for each in group])
-    return [
-        Product(product_id=each.product_id, attributes=each.attributes, price=each.price)
-        for each in group
-        if each.product_id in available
-    ]
-
-
-async def _is_offered(view: View, product: Product) -> bool:
-    offered = await view.attempt(
-        view.visit.call("seller.ListOffers", product_id=product.product_id)
+async def _find_alternatives(
+    view: View, products: Sequence[Product], group_ids: set[str]
+) -> _Alternatives:
+    """Also read the variants' stock. Without search, this costs requests for each product."""
+    ids = {each.product_id for each in products}
+    indexed = await view.attempt(
+        view.visit.call("search.ListAlternatives", product_ids=ids, group_ids=group_ids)
     )
-    return offered is not None and any(offer.available > 0 for offer in offered.offers)
+    if indexed is None:
+        variants = [each for id in group_ids for each in await list_variants(view, id)]
+        await read_stocks(view, (each.product_id for each in variants))
+        return _Alternatives(variants, ids)
+    await read_stocks(view, [*indexed.offer_ids, *(each.product_id for each in indexed.variants)])
+    offer_ids = [id for id in indexed.offer_ids if _has_stock(view, id)]
+    offered_ids = {id for id in ids if any(is_product_or_its_offer(each, id) for each in offer_ids)}
+    return _Alternatives(list(indexed.variants), offered_ids)
+
+
+async def _select_offered(view: View, ids: Iterable[str]) -> set[str]:
+    """Ask the seller service, which also knows whether an offer's seller is suspended."""
+    offered_ids = set()
+
+    async def check(id: str) -> None:
+        offered = await view.attempt(view.visit.call("seller.ListOffers", product_id=id))
+        if offered is not None and any(offer.available > 0 for offer in offered.offers):
+            offered_ids.add(id)
+
+    await for_each(ids, check, LOOKUP_CONCURRENCY)
+    return offered_ids
+
+
+def _has_stock(view: View, id: str) -> bool:
+    stock = view.stocks[id]
+    return stock is not None and stock.available > 0

@@ -10,7 +10,7 @@ from dynamo_shop.domain.products.groups import drop_variants, group_key_of
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.catalog import GET_PRODUCT
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
-from dynamo_shop.gateway.storefront.stock import find_sold_out
+from dynamo_shop.gateway.storefront.stock import check_availability
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.util.concurrency import split_batches
@@ -66,6 +66,11 @@ async def _fetch_indexed(view: View, ids: Sequence[str]) -> list[catalog_pb2.Pro
     return list(found.products) if found and not found.missing else []
 
 
+async def _fetch_substitutes(view: View, ids: Sequence[str]) -> list[catalog_pb2.Product]:
+    """Prefer search's copies, which cost no store request. Raises PeerFailed."""
+    return await _fetch_indexed(view, ids) or await fetch_products(view, ids)
+
+
 async def load_pictures(view: View, lines: Iterable[Any]) -> None:
     """Let the page show these lines with their products' pictures, unless the catalog is late."""
     ids = list(dict.fromkeys(line.product_id for line in lines))
@@ -81,19 +86,22 @@ async def build_tiles(
 ) -> list[Tile]:
     """Return a tile for each product. A sold-out one gives way to a variant that `accepts` allows.
 
-    `sold_out` applies if the inventory is late.
+    `sold_out` applies to the products whose stock cannot be read in time.
     """
     tiles, checked = await asyncio.gather(
-        _price_tiles(view, products), view.optional(find_sold_out(view, products))
+        _price_tiles(view, products), view.optional(check_availability(view, products))
     )
-    sold_out = sold_out if checked is None else checked
+    checked = checked or {}
+    sold_out = {*sold_out} - checked.keys()
+    sold_out |= {id for id, availability in checked.items() if availability.is_sold_out}
     chosen = {
         each.product_id: _choose_closest(each, variants)
         for each in products
-        if (variants := list(filter(accepts, (checked or {}).get(each.product_id, ()))))
+        if each.product_id in checked
+        and (variants := list(filter(accepts, checked[each.product_id].variants)))
     }
     substitutes: dict[str, Tile] = {}
-    if chosen and (found := await view.optional(fetch_products(view, list(chosen.values())))):
+    if chosen and (found := await view.optional(_fetch_substitutes(view, [*chosen.values()]))):
         substitutes = {tile.product.product_id: tile for tile in await _price_tiles(view, found)}
     return [
         substitutes.get(chosen[each.product_id], tile)
@@ -133,6 +141,7 @@ def _choose_closest(product: catalog_pb2.Product, variants: Sequence[catalog_pb2
             len(own - set(each.attributes.items())),
             each.price.units,
             each.price.nanos,
+            each.product_id,
         ),
     ).product_id
 

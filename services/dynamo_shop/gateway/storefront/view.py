@@ -1,12 +1,13 @@
 """One page request: its input, its optional parts and its response."""
 
 import asyncio
+import math
 import re
 import secrets
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 from starlette.datastructures import QueryParams
@@ -38,9 +39,19 @@ OVERVIEW_TTL_S, CONVERSION_TTL_S = 3, 300
 CONVERSIONS_CACHED, TOKENS_KEPT = 20_000, 30
 STOCK_LEVELS_CACHED, STOCK_TTL_S = 20_000, 10
 """Lowering either adds a strong read for each tile."""
+PARTIAL_SHARE = 0.6
+"""Of an optional part's time. Raising it leaves less for the rest of the part; lowering it drops
+more items of a slow store."""
 
 _LOCAL_URL = re.compile(r"/(?!/)[!-\[\]-~]{0,4000}")
 """Browsers read `//` and a backslash as the start of another host's name."""
+
+
+class Availability(NamedTuple):
+    is_sold_out: bool
+    """Whether neither the shop nor a seller has the product."""
+    variants: Sequence[Product] = ()
+    """Of a sold-out product, those in stock. They may have only an id, attributes and a price."""
 
 
 class SharedData:
@@ -51,8 +62,7 @@ class SharedData:
         self.conversions = Cache[tuple[bytes, str], common_pb2.Money](
             CONVERSIONS_CACHED, CONVERSION_TTL_S
         )
-        self.sold_out = Cache[str, tuple[bool, Sequence[Product]]](STOCK_LEVELS_CACHED, STOCK_TTL_S)
-        """Whether a product is sold out and, if so, its variants in stock."""
+        self.availability = Cache[str, Availability](STOCK_LEVELS_CACHED, STOCK_TTL_S)
         self.has_simulated_worker = Cache[None, bool](1, CONVERSION_TTL_S)
         self.categories: Sequence[Any] = ()
         """The last known ones, so that the menu outlasts an outage of search."""
@@ -73,8 +83,8 @@ class View:
         self.cart_units: int | None = None
         self.products: dict[str, Product] = {}
         """By id, for the pictures of order lines."""
-        self.stocks: dict[str, Stock] = {}
-        """By product id, as far as this page has read them."""
+        self.stocks: dict[str, Stock | None] = {}
+        """By product id, as far as this page has read them. None if one could not be read."""
         visit.idempotency_key = form["key"] or None
 
     @cached_property
@@ -121,6 +131,11 @@ class View:
     @property
     def page_token(self) -> str:
         return self.query.get("page", "")
+
+    @property
+    def partial_after_ms(self) -> int:
+        """How long a batch of an optional part waits for its last items, to return the others."""
+        return math.ceil(self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS) * PARTIAL_SHARE)
 
     async def attempt(self, work: Awaitable[T]) -> T | None:
         """Return the result, or None if a service fails."""

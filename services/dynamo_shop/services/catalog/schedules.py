@@ -18,7 +18,7 @@ from dynamo_shop.domain.money import Money, from_message
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.catalog.logic import NO_PRICE, Product
 from dynamo_shop.services.catalog.merging import FIELDS, StampedProduct
-from dynamo_shop.store.batches import read_batch, write_batch
+from dynamo_shop.store.batches import drop_errors, read_batch, read_each, require_all, write_batch
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import LATE_MS, TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
@@ -113,7 +113,9 @@ class PriceSchedules:
         found = {id: each for id in ids if (each := self._cache.peek(id)) is not None}
         if misses := [id for id in ids if id not in found]:
             with suppress(Unavailable) if IS_SHOPPING.get() else nullcontext():
-                for id, item in (await read_batch(self._table, misses, 1, deadline)).items():
+                results = await read_each(self._table, misses, 1, deadline)
+                items = drop_errors(results) if IS_SHOPPING.get() else require_all(results)
+                for id, item in items.items():
                     found[id] = _from_value(item.values[0]) if item.values else _EMPTY
                     self._cache.put(id, found[id])
         return found

@@ -217,6 +217,11 @@ class Reservations:
         found = await self._stocks.read_all(product_ids, deadline)
         return [found[id].stock for id in product_ids]
 
+    async def find_readable_stocks(
+        self, product_ids: Sequence[str], deadline: Deadline
+    ) -> dict[str, Stock]:
+        return await self._stocks.read_readable(product_ids, deadline)
+
     async def change_stock(
         self, product_id: str, change: Callable[[Stock], Stock], deadline: Deadline
     ) -> Stock:

@@ -40,7 +40,7 @@ from dynamo_shop.store.tables import KEYS
 from dynamo_shop.store.timers import declare_timers
 from dynamo_shop.util.deadline import Deadline
 
-PRODUCTS_MAX = 50
+PRODUCTS_MAX = 500
 """Products per GetAvailability call."""
 SET_BATCH_MAX = 500
 PAGE_DEFAULT, PAGE_MAX = 50, 200
@@ -76,8 +76,13 @@ class InventoryService(inventory_pb2_grpc.InventoryServiceServicer):
         for product_id in product_ids:
             check_id("product_ids", product_id)
         channel, now_ms = _parse_optional_id("channel", request.channel), self._wall_ms()
-        stocks = await self._reservations.stocks(product_ids, Deadline(timeout_ms))
-        pairs = zip(product_ids, stocks, strict=True)
+        if request.partial_after_ms:
+            deadline = Deadline(min(timeout_ms, request.partial_after_ms))
+            readable = await self._reservations.find_readable_stocks(product_ids, deadline)
+            pairs = [(id, readable[id]) for id in product_ids if id in readable]
+        else:
+            stocks = await self._reservations.stocks(product_ids, Deadline(timeout_ms))
+            pairs = list(zip(product_ids, stocks, strict=True))
         return inventory_pb2.GetAvailabilityResponse(
             stocks=[render_stock(id, stock, now_ms, channel) for id, stock in pairs]
         )

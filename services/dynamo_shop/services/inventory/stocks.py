@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from dynamo_client import Conflict, StrongItem, StrongTable
-from dynamo_shop.domain.errors import Busy, ShopError
+from dynamo_shop.domain.errors import Busy, ShopError, UnreadableValue
 from dynamo_shop.services.inventory.logic import Hold, OutOfStock, Stock
 from dynamo_shop.services.inventory.records import stock_as_value, stock_from_value
-from dynamo_shop.store.batches import read_strong_batch
+from dynamo_shop.store.batches import drop_errors, read_each_strong, read_strong_batch
 from dynamo_shop.store.coalescer import ChangeBatcher
 from dynamo_shop.util.concurrency import for_each
 from dynamo_shop.util.deadline import Deadline
@@ -99,6 +99,16 @@ class StockTable:
         before = {id: self._cache.get(id) for id in ids}
         items = await read_strong_batch(self._table, list(before), deadline)
         return {id: self._cache_item(id, item, before[id]) for id, item in items.items()}
+
+    async def read_readable(self, ids: Sequence[str], deadline: Deadline) -> dict[str, Stock]:
+        """Like `read_all`, but leave out each product whose record is unavailable or malformed."""
+        before = {id: self._cache.get(id) for id in ids}
+        items = drop_errors(await read_each_strong(self._table, list(before), deadline))
+        stocks = {}
+        for id, item in items.items():
+            with suppress(UnreadableValue):
+                stocks[id] = self._cache_item(id, item, before[id]).stock
+        return stocks
 
     async def read_cached(
         self, product_ids: Sequence[str], reservation_id: str, deadline: Deadline

@@ -18,7 +18,7 @@ from dynamo_client import StrongTable
 from dynamo_protos.shop import order_pb2, pricing_pb2
 from dynamo_shop.domain.errors import FailedPrecondition, MalformedRecord
 from dynamo_shop.domain.orders import REDEMPTIONS_MAX, is_cancelled
-from dynamo_shop.store.batches import read_strong_batch
+from dynamo_shop.store.batches import drop_errors, read_each_strong
 from dynamo_shop.store.coalescer import SiblingTable, WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.concurrency import for_each
@@ -86,7 +86,8 @@ class Redemptions:
         self._writes = WriteCoalescer(cast(SiblingTable, table), _from_value, _as_value)
 
     async def count(self, promotion_ids: Sequence[str], deadline: Deadline) -> dict[str, int]:
-        items = await read_strong_batch(self._table, promotion_ids, deadline)
+        """Return the uses of each promotion whose ledger can be read."""
+        items = drop_errors(await read_each_strong(self._table, promotion_ids, deadline))
         return {id: len(_from_value(item.get()).redeemed) for id, item in items.items()}
 
     async def record_orders(self, orders: Iterable[order_pb2.Order], deadline: Deadline) -> None:

@@ -169,9 +169,10 @@ class PricingService(pricing_pb2_grpc.PricingServiceServicer):
         deadline = Deadline(timeout_ms)
         stored = await self._promotions.read(timeout_ms)
         ids = [each.promotion_id for each in stored.promotions]
-        uses = await self._redemptions.count(ids, deadline)
+        uses = await self._redemptions.count(ids, Deadline(deadline.left_ms() / 2))
         for promotion in stored.promotions:
-            promotion.redemptions = uses[promotion.promotion_id]
+            promotion.redemptions = uses.get(promotion.promotion_id, 0)
+        stored.uncounted_ids.extend(id for id in ids if id not in uses)
         return stored
 
     @write_rpc

@@ -38,7 +38,12 @@ from dynamo_shop.services.review.reader import (
     WRITE_MS,
     ReviewReader,
 )
-from dynamo_shop.store.batches import read_strong_batch
+from dynamo_shop.store.batches import (
+    drop_errors,
+    read_each_strong,
+    read_strong_batch,
+    require_success,
+)
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both, for_each, run_together
@@ -67,14 +72,22 @@ class GroupSummaries:
             host.wall_ms,
         )
         self._timers = DurableTimers(host.tables.table(TIMERS.name), "rating", host.wall_ms)
-        self._pages = Cache[tuple[str, ...], dict[str, GroupSummary]](
+        self._pages = Cache[tuple[str, ...], dict[str, GroupSummary | DynamoError]](
             CACHED_PRODUCTS_MAX, CACHE_TTL_S
         )
         self._listed = Cache[tuple[str, PageQuery], list[Review]](CACHED_PRODUCTS_MAX, CACHE_TTL_S)
 
-    async def read(self, ids: Sequence[str], deadline: Deadline) -> dict[str, GroupSummary]:
-        """Return the summary of each product's group. Products without one are left out."""
-        return await self._pages.get(tuple(ids), partial(self._load, ids, deadline))
+    async def read(
+        self, ids: Sequence[str], deadline: Deadline
+    ) -> dict[str, GroupSummary | DynamoError]:
+        """Return the summary of each product's group, or the error of reading it.
+
+        Products without a group are left out.
+        """
+        found = await self._pages.get(tuple(ids), partial(self._load, ids, deadline))
+        if any(isinstance(each, DynamoError) for each in found.values()):
+            self._pages.invalidate(tuple(ids))
+        return found
 
     async def list_page(
         self, id: str, group: GroupSummary, page: PageQuery, deadline: Deadline
@@ -142,26 +155,37 @@ class GroupSummaries:
 
         await run_together(self._timers.watch(on_timer, TIMER_POLL_S), follow())
 
-    async def _load(self, ids: Sequence[str], deadline: Deadline) -> dict[str, GroupSummary]:
+    async def _load(
+        self, ids: Sequence[str], deadline: Deadline
+    ) -> dict[str, GroupSummary | DynamoError]:
         if not (groups := await self._find_groups(ids, deadline)):
             return {}
         keys = {_COUNTED, *(f"group {each}" for each in groups.values())}
         keys |= {f"groups {id}" for id in groups}
-        items = await read_strong_batch(self._table, sorted(keys), deadline)
-        found = {}
+        results = await read_each_strong(self._table, sorted(keys), deadline)
+        items = drop_errors(results)
+        found: dict[str, GroupSummary | DynamoError] = {}
 
-        async def complete(id: str) -> None:
+        async def complete(id: str) -> GroupSummary:
             """Count what no `sync` has reached: earlier releases' reviews, or a product's move."""
-            stored = items[f"group {groups[id]}"].get({})
-            group = found[id] = {name: VariantSummary(*each) for name, each in stored.items()}
-            missing = [id] if items[f"groups {id}"].found and id not in group else []
-            if not items[_COUNTED].found:
+            (summary,) = require_success([results[f"group {groups[id]}"]])
+            group = _decode_group(summary.get({}))
+            is_reviewed = f"groups {id}" in items and items[f"groups {id}"].found
+            missing = [id] if is_reviewed and id not in group else []
+            if _COUNTED in items and not items[_COUNTED].found:
                 missing = await self.list_ids(groups[id], deadline)
             for each in missing:
                 if reviews := await self._reader.query(each, deadline):
                     group[each] = summarize_variant(reviews, NEWEST)
+            return group
 
-        await for_each(groups, complete, CONCURRENCY)
+        async def add(id: str) -> None:
+            try:
+                found[id] = await complete(id)
+            except DynamoError as error:
+                found[id] = error
+
+        await for_each(groups, add, CONCURRENCY)
         return found
 
     async def _find_groups(self, ids: Sequence[str], deadline: Deadline) -> dict[str, str]:
@@ -215,3 +239,7 @@ class GroupSummaries:
                 unsaved = 0
             if not has_backlog:
                 await asyncio.sleep(PAUSE_S)
+
+
+def _decode_group(stored: dict[str, Any]) -> GroupSummary:
+    return {id: VariantSummary(*each) for id, each in stored.items()}

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Set
 from typing import Any
 
+from dynamo_client import DynamoError
 from dynamo_protos.shop import (
     catalog_pb2,
     catalog_pb2_grpc,
@@ -41,6 +42,7 @@ from dynamo_shop.services.review.logic import (
     to_proto,
 )
 from dynamo_shop.services.review.reader import NEWEST, REVIEWS, ReviewReader
+from dynamo_shop.store.batches import drop_errors, require_all
 from dynamo_shop.store.paging import parse_limit
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import declare_timers
@@ -133,7 +135,8 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
         limit = parse_limit(request.limit, PAGE_DEFAULT, PAGE_MAX)
         page = PageQuery(_parse_token(request.page_token), limit + 1, request.include_hidden)
         id, deadline, reader = request.product_id, Deadline(timeout_ms), self._reader
-        group = (await self._groups.read([id], deadline)).get(id) if request.with_variants else None
+        groups = await self._groups.read([id], deadline) if request.with_variants else {}
+        group = require_all(groups).get(id)
         histogram = await self._count_stars(id, group, deadline)
         if group is not None:
             rest = await self._groups.list_page(id, group, page, deadline)
@@ -156,10 +159,23 @@ class ReviewService(review_pb2_grpc.ReviewServiceServicer):
             raise InvalidArgument("product_ids", f"give at most {RATINGS_MAX} product_ids")
         for id in ids:
             check_id("product_ids", id)
+        if request.partial_after_ms:
+            deadline = Deadline(min(timeout_ms, request.partial_after_ms))
         groups = await self._groups.read(ids, deadline) if request.with_variants else {}
-        counts = (self._count_stars(id, groups.get(id), deadline) for id in ids)
-        histograms = await asyncio.gather(*counts)
-        return review_pb2.BatchGetRatingsResponse(ratings=map(build_rating, ids, histograms))
+
+        async def count(id: str) -> list[int] | DynamoError:
+            group = groups.get(id)
+            if isinstance(group, DynamoError):
+                return group
+            try:
+                return await self._count_stars(id, group, deadline)
+            except DynamoError as error:
+                return error
+
+        results = dict(zip(ids, await asyncio.gather(*map(count, ids)), strict=True))
+        histograms = drop_errors(results) if request.partial_after_ms else require_all(results)
+        ratings = [build_rating(id, histograms[id]) for id in ids if id in histograms]
+        return review_pb2.BatchGetRatingsResponse(ratings=ratings)
 
     @read_rpc
     async def ExportUserData(

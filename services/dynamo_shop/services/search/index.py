@@ -10,13 +10,14 @@ import tantivy
 
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.services.search.offers import OfferIds
 from dynamo_shop.services.search.prices import scale_price
 from dynamo_shop.services.search.queries import IndexReader
 from dynamo_shop.services.search.schema import ANALYZERS, build_document, build_schema, hash_key
 
 WRITER_BYTES = 32_000_000
 """Raising it makes fewer segments while building the index."""
-_LAYOUT = "v4"
+_LAYOUT = "v5"
 """Names the subdirectory. New fields or terms need a new name, which rebuilds the index."""
 
 
@@ -34,6 +35,7 @@ class ProductIndex:
             self._index.register_tokenizer(name, analyzer)
         self._index.config_reader("manual")
         self._writer = self._index.writer(WRITER_BYTES, 1)
+        self.offers = OfferIds(path / "offers" if path else None)
         self._is_cleared = False
         self._changed: set[int] = set()
         """The keys written since the last commit, unless the index was cleared."""
@@ -48,6 +50,7 @@ class ProductIndex:
 
     def clear(self) -> None:
         self._writer.delete_documents_by_query(tantivy.Query.all_query())
+        self.offers.clear()
         self._is_cleared = True
 
     def apply(self, products: Iterable[catalog_pb2.Product], sold_out: Set[int]) -> None:
@@ -83,6 +86,7 @@ class ProductIndex:
             same_products = None if has_new_products else self.reader
             self.reader = IndexReader(self._index.schema, self._index.searcher(), same_products)
             self._is_cleared, self._changed, self._has_new_marks = False, set(), False
+        self.offers.save()
         if self._cursor_file:
             temporary = self._cursor_file.with_suffix(".new")
             temporary.write_bytes(cursor)

@@ -86,6 +86,12 @@ class Indexer:
                     self.reader = index.reader
             await asyncio.sleep(STOCK_INTERVAL_S)
 
+    def list_offers(self, product_ids: Iterable[str]) -> list[str]:
+        """Return the ids of these products' offers. Raises PeerFailed while they are incomplete."""
+        if self._index is None or self._is_building:
+            raise build_indexing_error()
+        return [offer_id for id in product_ids for offer_id in self._index.offers.find(id)]
+
     async def describe(self, verify: bool, deadline: Deadline) -> search_pb2.IndexStatus:
         status = search_pb2.IndexStatus(building=self._is_building or self._is_rebuild_requested)
         if (reader := self.reader) is not None:
@@ -135,6 +141,7 @@ class Indexer:
                 self._is_building = True
                 await asyncio.to_thread(index.clear)
             await asyncio.to_thread(index.apply, changes, self._sold_out.keys)
+            index.offers.apply(each for each in response.products if is_offer(each.product_id))
             self._cursor = response.cursor
             self._uncommitted += 0 if self._is_building else len(changes)
             self._is_behind |= response.behind
@@ -160,6 +167,11 @@ class Indexer:
             total, request.page_token = _add_digests(total, indexed), page.next_page_token
             if not request.page_token:
                 return total
+
+
+def build_indexing_error() -> PeerFailed:
+    message = "the search index is being built; retry in a few seconds"
+    return PeerFailed("UNAVAILABLE", "INDEXING", message, unknown=False)
 
 
 def _remove_if_not_for_sale(product: catalog_pb2.Product) -> catalog_pb2.Product:

@@ -26,6 +26,7 @@ from dynamo_shop.services.search.schema import (
     BOOSTS,
     FACETS,
     collect_texts,
+    hash_group,
     hash_key,
     is_unspaced,
     list_terms,
@@ -34,6 +35,7 @@ from dynamo_shop.services.search.schema import (
 from dynamo_shop.services.search.windows import WindowFinder
 
 SUGGESTIONS = 8
+_VARIANTS_MAX = 250
 _CORRECTION_SAMPLE = 20
 _COMMON_WORD_PRODUCTS = 1_000
 
@@ -120,6 +122,19 @@ class IndexReader:
                 [(Occur.Must, query), (occur, self._term("sold_out", "yes"))]
             )
         return next(self._load(query, 1), None)
+
+    def list_variants(self, group_ids: Iterable[str]) -> list[catalog_pb2.Product]:
+        """Return the groups' variants, with only the fields that choosing among them needs."""
+        return [
+            catalog_pb2.Product(
+                product_id=each.product_id,
+                group_id=each.group_id,
+                attributes=each.attributes,
+                price=each.price,
+            )
+            for id in group_ids
+            for each in self._load(self._term("group_key", hash_group(id)), _VARIANTS_MAX)
+        ]
 
     def list_sold_out(self) -> set[int]:
         limit = self._searcher.doc_freq("sold_out", "yes") + 1

@@ -76,10 +76,14 @@ def hash_key(text: str) -> int:
     return int.from_bytes(digest) >> 1 if text else 0
 
 
+def hash_group(group_id: str) -> int:
+    return hash_key(f"group {group_id}")
+
+
 def derive_keys(product: catalog_pb2.Product) -> tuple[int, int, int, int]:
     """Return the values of KEYS."""
     key = hash_key(product.product_id)
-    group = hash_key(f"group {product.group_id}") if product.group_id else key
+    group = hash_group(product.group_id) if product.group_id else key
     category = fold_category("".join(product.categories[-1:]))
     return key, group, hash_key(product.brand), hash_key(category)
 

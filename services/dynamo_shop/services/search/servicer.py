@@ -19,7 +19,7 @@ import structlog
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import catalog_pb2, search_pb2, search_pb2_grpc
-from dynamo_shop.domain.errors import InvalidArgument, PeerFailed, ShopError
+from dynamo_shop.domain.errors import InvalidArgument, ShopError
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.domain.products.categories import fold_category
@@ -29,7 +29,7 @@ from dynamo_shop.domain.settings import Feature
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.runtime.traffic import Traffic
-from dynamo_shop.services.search.indexer import RETRY_DELAY_S, Indexer
+from dynamo_shop.services.search.indexer import RETRY_DELAY_S, Indexer, build_indexing_error
 from dynamo_shop.services.search.prices import PriceFilters
 from dynamo_shop.services.search.queries import Criteria, IndexReader, Matches
 from dynamo_shop.services.search.ranking import Candidates, Ranking, rank
@@ -149,6 +149,17 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         return response
 
     @read_rpc
+    async def ListAlternatives(
+        self, request: search_pb2.ListAlternativesRequest, timeout_ms: float
+    ) -> search_pb2.Alternatives:
+        for field in ("product_ids", "group_ids"):
+            if len(getattr(request, field)) > PAGE_MAX:
+                raise InvalidArgument(field, f"give at most {PAGE_MAX} {field}")
+        variants = await asyncio.to_thread(self._get_reader().list_variants, request.group_ids)
+        offer_ids = self._indexer.list_offers(request.product_ids)
+        return search_pb2.Alternatives(variants=variants, offer_ids=offer_ids)
+
+    @read_rpc
     async def Suggest(
         self, request: search_pb2.SuggestRequest, timeout_ms: float
     ) -> search_pb2.SuggestResponse:
@@ -183,8 +194,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         """Return the latest commit, dropping the cached matches of an earlier one."""
         reader = self._indexer.reader
         if reader is None:
-            message = "the search index is being built; retry in a few seconds"
-            raise PeerFailed("UNAVAILABLE", "INDEXING", message, unknown=False)
+            raise build_indexing_error()
         if reader is not self._cached_reader:
             self._matches.clear()
             self._cached_reader = reader

@@ -117,14 +117,21 @@ class OfferBook:
         await asyncio.gather(*map(add, await self._find_sellers(product_id, deadline)))
         if len(offers) == 1:
             return ListOffersResponse(buy_box_id=product_id)
-        return choose_buy_box(product_id, await self._fill(offers, deadline))
+        return choose_buy_box(product_id, await self._fill(offers, deadline, round(share_ms / 2)))
 
-    async def _fill(self, offers: Sequence[Offer], deadline: Deadline) -> list[Offer]:
-        """Add prices and stock, and drop the offers that the catalog does not sell."""
+    async def _fill(
+        self, offers: Sequence[Offer], deadline: Deadline, partial_after_ms: int = 0
+    ) -> list[Offer]:
+        """Add prices and stock, and drop the offers that the catalog does not sell.
+
+        With `partial_after_ms`, an offer whose stock cannot be read by then has none.
+        """
         if not (by_id := {offer.offer_id: offer for offer in offers}):
             return []
         get_products = catalog_pb2.BatchGetProductsRequest(product_ids=by_id)
-        get_stocks = inventory_pb2.GetAvailabilityRequest(product_ids=by_id)
+        get_stocks = inventory_pb2.GetAvailabilityRequest(
+            product_ids=by_id, partial_after_ms=partial_after_ms
+        )
         catalog, inventory = await asyncio.gather(
             call_peer(self._catalog.BatchGetProducts, get_products, deadline.left_ms()),
             call_peer(self._stock.GetAvailability, get_stocks, deadline.left_ms()),

@@ -10,6 +10,7 @@ from httpx import Request, Response
 from shop.budget import Cost, measure, metered_shop, stock_shirts
 from shop.gateway import RECIPIENT
 from shop.pages import Document, Shopper, enter_card
+from shop.regions import RegionalShop
 from shop.walk import SHIRT, Values, Walk
 from shop.walk_inputs import COMMON, STEPS
 from timing.virtual_loop import passing, run_virtually
@@ -189,7 +190,16 @@ def test_paying_takes_14_requests_in_a_row_and_reads_each_thing_once(
     assert reads == [1, 1, 1, 0]
 
 
-def test_a_visitors_cold_product_page_and_list(tmp_path: Path) -> None:
+async def sell_out_some_shirts(shop: RegionalShop) -> None:
+    """Half of the groups are gone, and the others lack half of their variants."""
+    for group, variant in product(range(6), range(20)):
+        if group % 2 or variant < 10:
+            id = f"tee{group}-{variant}"
+            await shop.call("inventory.Adjust", product_id=id, difference=-999, request_id="gone")
+
+
+@pytest.mark.parametrize("is_sold_out", [False, True])
+def test_a_visitors_cold_product_page_and_list(tmp_path: Path, is_sold_out: bool) -> None:
     async def run() -> None:
         async with metered_shop(tmp_path / "ledger") as shop:
             await stock_shirts(shop, groups=6, variants=20, categories=2)
@@ -197,6 +207,8 @@ def test_a_visitors_cold_product_page_and_list(tmp_path: Path) -> None:
             for number, id in product(range(22), ("mug", "tee0-0", "tee0-1")):
                 review = {"product_id": id, "user_id": f"u{number}", "stars": 3}
                 await shop.call("review.PutReview", review=review)
+            if is_sold_out:
+                await sell_out_some_shirts(shop)
             await passing(70)
             ann = Shopper(shop)
             for url, text, budget in (
@@ -207,6 +219,7 @@ def test_a_visitors_cold_product_page_and_list(tmp_path: Path) -> None:
             ):
                 cost = await measure(shop, ann.open(url))
                 assert text in cost.result.text
+                assert "sold out" in cost.result.text.lower() or not is_sold_out
                 assert len(cost.requests) <= budget, cost.requests
 
     run_virtually(run())
@@ -214,7 +227,10 @@ def test_a_visitors_cold_product_page_and_list(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("id", ["mug", "tee0-0"])
 @pytest.mark.parametrize("is_trained", [False, True])
-def test_a_customers_cold_product_page(tmp_path: Path, id: str, is_trained: bool) -> None:
+@pytest.mark.parametrize("is_sold_out", [False, True])
+def test_a_customers_cold_product_page(
+    tmp_path: Path, id: str, is_trained: bool, is_sold_out: bool
+) -> None:
     async def run() -> Cost:
         async with metered_shop(tmp_path / "ledger") as shop:
             await stock_shirts(shop, groups=6, variants=20, categories=2)
@@ -227,12 +243,15 @@ def test_a_customers_cold_product_page(tmp_path: Path, id: str, is_trained: bool
                 others = [f"tee{group}-1" for group in range(1, 6)]
                 model = TrainedModel({id: Neighbors(others[:4], others[1:])}, {}, others, 9, 0, {})
                 await ModelStore(shop.tables).publish(model, 0)
+            if is_sold_out:
+                await sell_out_some_shirts(shop)
+                await shop.call("inventory.Adjust", product_id=id, difference=9, request_id="back")
             await passing(140)
             ann = await Shopper(shop).register("ann")
             await ann.open("/account/wallet")
             await ann.submit("/addresses", **RECIPIENT)
             await ann.submit("/cards", **enter_card())
-            await ann.add_to_cart("tee1-0", "3")
+            await ann.add_to_cart("tee2-19", "3")
             return await measure(shop, ann.open(f"/product/{id}"))
 
     cost = run_virtually(run())

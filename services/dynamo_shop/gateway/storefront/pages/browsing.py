@@ -18,7 +18,7 @@ from dynamo_shop.gateway.routes.catalog import LIST_FEATURED
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
 from dynamo_shop.gateway.routes.search import SEARCH
 from dynamo_shop.gateway.storefront.forms import Form
-from dynamo_shop.gateway.storefront.page import Page, find_route
+from dynamo_shop.gateway.storefront.page import Page
 from dynamo_shop.gateway.storefront.sizes import rank_size
 from dynamo_shop.gateway.storefront.tiles import (
     FALLBACK_TITLE,
@@ -32,7 +32,6 @@ from dynamo_shop.gateway.storefront.tiles import (
 from dynamo_shop.gateway.storefront.view import View
 from dynamo_shop.runtime.traffic import Traffic
 
-GET_RATINGS = find_route("GET /api/ratings")
 FEATURED_TILES, FEATURED_PAGES = 2 * ROW_LENGTH, 20
 """The home page reads on, up to this many pages, while variants leave it short of tiles."""
 SORTS = {
@@ -165,8 +164,13 @@ async def _fetch_ratings(view: View, hits: Any) -> dict[str, Any]:
     ids = [hit.product.product_id for hit in hits]
     if not ids:
         return {}
-    ratings = (await view.run(GET_RATINGS, product_ids=ids, with_variants=True)).ratings
-    return {rating.product_id: rating for rating in ratings if rating.count}
+    found = await view.visit.call(
+        "review.BatchGetRatings",
+        product_ids=ids,
+        with_variants=True,
+        partial_after_ms=view.partial_after_ms,
+    )
+    return {rating.product_id: rating for rating in found.ratings if rating.count}
 
 
 def _build_facets(view: View, found: Any) -> dict[str, list[Filter]]:

@@ -302,7 +302,7 @@ async def _set_stock(view: View, stock: Stock, units: int, validate_only: bool =
                 view.form[SEEN] = read_values(stored, on_hand, zone).seen
                 problem = f"it has just changed to {on_hand:,}. Save again to replace that"
                 raise HttpError(409, "EDIT_CONFLICT", problem, {"stock": problem}) from None
-    view.shared.sold_out.clear()
+    view.shared.availability.clear()
 
 
 async def _write(

@@ -6,7 +6,7 @@ from datetime import tzinfo
 
 from starlette.responses import Response
 
-from dynamo_protos.shop.pricing_pb2 import Promotion
+from dynamo_protos.shop.pricing_pb2 import Promotion, PromotionList
 from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.orders import REDEMPTIONS_MAX
@@ -34,12 +34,11 @@ PATH = "/staff/promotions"
 
 
 async def show_promotions(view: View) -> Response:
-    promotions = (await view.run(LIST_PROMOTIONS)).promotions
-    return await _render(view, Promotion(), sorted(promotions, key=lambda each: each.name))
+    return await _render(view, Promotion(), await view.run(LIST_PROMOTIONS))
 
 
 async def show_promotion(view: View) -> Response:
-    return await _render(view, await _load(view), [])
+    return await _render(view, await _load(view), PromotionList())
 
 
 async def create_promotion(view: View) -> Response:
@@ -81,7 +80,8 @@ async def _store(view: View, base: Promotion, changed: set[str], zone: tzinfo) -
     return view.redirect(PATH, "saved")
 
 
-async def _render(view: View, edited: Promotion, listed: list[Promotion]) -> Response:
+async def _render(view: View, edited: Promotion, page: PromotionList) -> Response:
+    listed = sorted(page.promotions, key=lambda each: each.name)
     zone, options, (coverage, *coverages) = await asyncio.gather(
         choose_time_zone(view),
         view.optional(_list_options(view)),
@@ -93,6 +93,7 @@ async def _render(view: View, edited: Promotion, listed: list[Promotion]) -> Res
             (each, describe_promotion(each, zone), found)
             for each, found in zip(listed, coverages, strict=True)
         ],
+        uncounted_ids=page.uncounted_ids,
         edited=edited,
         coverage=coverage,
         values=describe_promotion(edited, zone),
