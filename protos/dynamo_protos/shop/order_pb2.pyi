@@ -371,11 +371,14 @@ class Credit(_message.Message):
     AT_MS_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     ISSUED_MS_FIELD_NUMBER: _builtins.int
+    ISSUE_DATE_FIELD_NUMBER: _builtins.int
     at_ms: _builtins.int
     """Unix milliseconds. For a refund under an earlier release, the time of the order's last event."""
     number: _builtins.str
     """The credit note's: CN-000001 and so on, without gaps. Empty until it is issued."""
     issued_ms: _builtins.int
+    issue_date: _builtins.str
+    """As in Invoice."""
     @_builtins.property
     def total(self) -> _common_pb2.Money:
         """Includes `tax`."""
@@ -393,10 +396,11 @@ class Credit(_message.Message):
         at_ms: _builtins.int = ...,
         number: _builtins.str = ...,
         issued_ms: _builtins.int = ...,
+        issue_date: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["tax", b"tax", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "issued_ms", b"issued_ms", "number", b"number", "tax", b"tax", "tax_shares", b"tax_shares", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "issue_date", b"issue_date", "issued_ms", b"issued_ms", "number", b"number", "tax", b"tax", "tax_shares", b"tax_shares", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -483,11 +487,16 @@ class Invoice(_message.Message):
     SELLER_LINES_FIELD_NUMBER: _builtins.int
     BUYER_LINES_FIELD_NUMBER: _builtins.int
     ORDER_FIELD_NUMBER: _builtins.int
+    ISSUE_DATE_FIELD_NUMBER: _builtins.int
+    ORDER_DATE_FIELD_NUMBER: _builtins.int
     number: _builtins.str
     """INV-000001 and so on, without gaps. A restore starts a series such as INV-R2F41A07-000001."""
     issued_ms: _builtins.int
     """Unix milliseconds."""
     shop_name: _builtins.str
+    issue_date: _builtins.str
+    """YYYY-MM-DD, in the time zone that the shop had at issue. If empty, the dates are those in UTC."""
+    order_date: _builtins.str
     @_builtins.property
     def seller_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The business's name, address, ids and contacts."""
@@ -509,10 +518,12 @@ class Invoice(_message.Message):
         seller_lines: _abc.Iterable[_builtins.str] | None = ...,
         buyer_lines: _abc.Iterable[_builtins.str] | None = ...,
         order: Global___Order | None = ...,
+        issue_date: _builtins.str = ...,
+        order_date: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["buyer_lines", b"buyer_lines", "issued_ms", b"issued_ms", "number", b"number", "order", b"order", "seller_lines", b"seller_lines", "shop_name", b"shop_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["buyer_lines", b"buyer_lines", "issue_date", b"issue_date", "issued_ms", b"issued_ms", "number", b"number", "order", b"order", "order_date", b"order_date", "seller_lines", b"seller_lines", "shop_name", b"shop_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

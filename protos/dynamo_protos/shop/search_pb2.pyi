@@ -284,22 +284,25 @@ class ListAlternativesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PRODUCT_IDS_FIELD_NUMBER: _builtins.int
-    GROUP_IDS_FIELD_NUMBER: _builtins.int
+    WITH_VARIANTS_FIELD_NUMBER: _builtins.int
+    ONLY_SOLD_OUT_FIELD_NUMBER: _builtins.int
+    with_variants: _builtins.bool
+    only_sold_out: _builtins.bool
+    """Skip the products that the index does not mark as sold out."""
     @_builtins.property
     def product_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Up to 50 each."""
+        """Up to 50."""
 
-    @_builtins.property
-    def group_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         product_ids: _abc.Iterable[_builtins.str] | None = ...,
-        group_ids: _abc.Iterable[_builtins.str] | None = ...,
+        with_variants: _builtins.bool = ...,
+        only_sold_out: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_ids", b"group_ids", "product_ids", b"product_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_sold_out", b"only_sold_out", "product_ids", b"product_ids", "with_variants", b"with_variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

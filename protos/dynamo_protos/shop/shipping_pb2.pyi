@@ -131,12 +131,17 @@ Global___ListOptionsResponse: _TypeAlias = ListOptionsResponse  # noqa: Y015
 class GetRatesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    ONLY_TIME_ZONE_FIELD_NUMBER: _builtins.int
+    only_time_zone: _builtins.bool
+    """Return only `time_zone`, which may be a few seconds old."""
     def __init__(
         self,
+        *,
+        only_time_zone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_time_zone", b"only_time_zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -152,14 +157,14 @@ class ShippingRates(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     EXPECTED_SHA256_FIELD_NUMBER: _builtins.int
     time_zone: _builtins.str
-    """IANA name, for cut-offs, estimates and the days of sales. Empty means UTC."""
+    """IANA name, for all dates of the shop. Empty means UTC."""
     expected_sha256: _builtins.str
     """Optional, input only: fail with FAILED_PRECONDITION (VERSION_CHANGED) unless the current table,
     serialized, has this SHA-256 in hexadecimal.
     """
     @_builtins.property
     def zones(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingZone]:
-        """An address belongs to the first zone that matches it."""
+        """An address belongs to the matching zone with the longest postal prefix, then the fewest countries."""
 
     @_builtins.property
     def rates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingRate]:

@@ -28,6 +28,7 @@ from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.sample_rates import SAMPLE_CURRENCY
 from dynamo_shop.runtime.clients.currencies import list_currencies
+from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.registry import SHOP
 from dynamo_shop.tools.importer.cells import parse_currency
@@ -37,6 +38,7 @@ from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
 from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader, check_problems
 from dynamo_shop.tools.importer.options import ReadOptions
+from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
 
 SHOWN_PROBLEMS = 100
@@ -77,7 +79,8 @@ def import_products(
         typer.Option(help="The price to read if the file has one with tax and one without."),
     ] = None,
     timezone: Annotated[
-        str | None, typer.Option(help="Time zone of sale dates, as in Europe/Paris. [default: UTC]")
+        str | None,
+        typer.Option(help="Time zone of sale dates, as in Europe/Paris. [default: the shop's]"),
     ] = None,
     image_base: Annotated[
         str, typer.Option(metavar="URL", help="The URL that precedes the file's image paths.")
@@ -111,15 +114,17 @@ def import_products(
         progress=Progress(partial(typer.echo, err=True)),
         skips_invalid=skip_invalid,
     )
-    needs_currency = not currency and (compare or not dry_run)
-    if needs_currency and file.is_file() and file.stat().st_size > REREAD_BYTES:
-        code, needs_currency = asyncio.run(_ask_shop(address)).shop_currency_code, False
-        options = replace(options, shop_currency=code)
+    needs_defaults = not (currency and timezone) and (compare or not dry_run)
+    if needs_defaults and file.is_file() and file.stat().st_size > REREAD_BYTES:
+        options = asyncio.run(_add_shop_defaults(options, address))
+        needs_defaults = False
     contents = read_product_file(file, currency, encoding, options)
-    if needs_currency and contents.products and (skip_invalid or not contents.problems):
-        code = asyncio.run(_ask_shop(address)).shop_currency_code
-        if code != SAMPLE_CURRENCY:
-            contents = read_product_file(file, None, encoding, replace(options, shop_currency=code))
+    has_dates = not timezone and not contents.columns.titles.keys().isdisjoint(PERIOD)
+    if needs_defaults and contents.products and (skip_invalid or not contents.problems):
+        options = asyncio.run(_add_shop_defaults(options, address))
+        has_other_currency = not currency and options.shop_currency != SAMPLE_CURRENCY
+        if has_other_currency or (has_dates and str(options.shop_time_zone) != "UTC"):
+            contents = read_product_file(file, currency, encoding, options)
     _report(file, contents.notes, contents.problems)
     check_problems(len(contents.problems), skip_invalid)
     if not contents.products and not contents.withdrawn:
@@ -137,6 +142,10 @@ def import_products(
         typer.echo("a dry run checks only the file; --compare adds the shop's warnings", err=True)
         if not currency:
             typer.echo("a dry run does not ask the shop for its currency; see --currency", err=True)
+        if contents.price_changes and not timezone:
+            typer.echo(
+                "a dry run does not ask the shop for its time zone; see --timezone", err=True
+            )
         _print_products(contents)
         return
     counts = asyncio.run(_load(file, contents, address, stock, reset_stock))
@@ -245,7 +254,7 @@ async def _compare(file: Path, contents: FileContents, address: str, reset_stock
         try:
             await loader.compare(contents, contents.options.progress)
         finally:
-            _report(file, loader.plan.notes.render(), loader.plan.problems)
+            _report(file, loader.plan.render_notes(), loader.plan.problems)
 
 
 async def _load(
@@ -270,7 +279,7 @@ async def _load(
             typer.echo(f"{stopped}; repeat the command to import the rest", err=True)
             raise
         finally:
-            _report(file, loader.plan.notes.render(), loader.plan.problems)
+            _report(file, loader.plan.render_notes(), loader.plan.problems)
         plan = loader.plan
         return loader.counts + Counter(scheduled=plan.scheduled, without_stock=plan.without_stock)
 
@@ -278,7 +287,7 @@ async def _load(
 async def _read_catalog(address: str) -> CatalogExport:
     await _ask_shop(address)
     async with Peers(address) as peers:
-        export = CatalogExport(peers)
+        export = CatalogExport(peers, await load_time_zone(peers, TIMEOUT_MS))
         try:
             await export.read()
         except sqlite3.OperationalError as error:
@@ -287,6 +296,13 @@ async def _read_catalog(address: str) -> CatalogExport:
                 "FILE", f"{problem}; set TMPDIR to a disk with more room"
             ) from error
         return export
+
+
+async def _add_shop_defaults(options: ReadOptions, address: str) -> ReadOptions:
+    code = (await _ask_shop(address)).shop_currency_code
+    async with Peers(address) as peers:
+        zone = options.timezone or await load_time_zone(peers, TIMEOUT_MS)
+    return replace(options, shop_currency=code, shop_time_zone=zone)
 
 
 async def _ask_shop(address: str) -> ListCurrenciesResponse:

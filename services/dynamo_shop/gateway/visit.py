@@ -15,6 +15,7 @@ import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
+from datetime import tzinfo
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -61,6 +62,7 @@ from dynamo_shop.gateway.route import Owner, Route
 from dynamo_shop.runtime import tracing
 from dynamo_shop.runtime.clients.currencies import MAX_AGE_S, list_currencies
 from dynamo_shop.runtime.clients.profile import PROFILE_AGE_S, load_profile
+from dynamo_shop.runtime.clients.time_zone import TIME_ZONE_AGE_S, load_time_zone
 from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.flags import Flags
 from dynamo_shop.runtime.hosting.metrics import Metrics
@@ -109,10 +111,14 @@ class Gateway:
         self.is_quorum_silent = Cache[None, bool](1, QUORUM_STATE_TTL_S)
         self.currencies = LastingCopy(partial(list_currencies, peers), MAX_AGE_S)
         self.profile = LastingCopy(partial(load_profile, peers), PROFILE_AGE_S)
+        self.time_zone = LastingCopy(
+            partial(load_time_zone, peers, allow_cached=True), TIME_ZONE_AGE_S
+        )
         self.flags.on_restore += (
             self.verifiers.clear,
             self.currencies.invalidate,
             self.profile.invalidate,
+            self.time_zone.invalidate,
         )
 
     @asynccontextmanager
@@ -371,6 +377,10 @@ class Visit:
     async def list_currencies(self) -> currency_pb2.ListCurrenciesResponse:
         """Return this process's copy. Raises PeerFailed."""
         return await self.quorum.run(lambda: self.gateway.currencies.get(TIMEOUT_MS[TRAFFIC.get()]))
+
+    async def load_time_zone(self) -> tzinfo:
+        """Return the shop's time zone, which may be a few seconds old. Raises PeerFailed."""
+        return await self.quorum.run(lambda: self.gateway.time_zone.get(TIMEOUT_MS[TRAFFIC.get()]))
 
     async def load_profile(self) -> config_pb2.ShopProfile:
         """Return this process's copy. Raises PeerFailed."""

@@ -55,7 +55,7 @@ SHOP: tuple[Bound, ...] = (
         "size and categories of a product",
         (
             "dynamo_shop.services.catalog.logic:PRODUCT_BYTES_MAX",
-            "dynamo_shop.services.catalog.logic:CATEGORIES_MAX",
+            "dynamo_shop.domain.products.categories:CATEGORIES_MAX",
         ),
         "RESOURCE_EXHAUSTED",
         "",

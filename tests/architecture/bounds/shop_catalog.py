@@ -17,7 +17,7 @@ SHOP_CATALOG: tuple[Bound, ...] = (
     ),
     Bound(
         "variants per page",
-        ("dynamo_shop.services.catalog.servicer:VARIANTS_MAX",),
+        ("dynamo_shop.domain.products.groups:VARIANTS_MAX",),
         "the rest are on the next page",
         "",
         f"{_DETAILS_TEST}::test_variants_follow_their_group",

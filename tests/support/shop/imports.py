@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -33,6 +33,8 @@ class Stored(NamedTuple):
 class Merchant:
     def __init__(self, office: BackOffice, folder: Path) -> None:
         self.office, self._file = office, folder / "products.csv"
+        self.printed_notes: list[str] = []
+        """All notes of the latest import, as the command prints them."""
         office.now_ms = int(NOW.timestamp() * 1000)
 
     async def load(self, *lines: str, reset: bool = False, **options: Any) -> Result:
@@ -49,10 +51,12 @@ class Merchant:
         )
         await loader.load(contents)
         problems = [*contents.problems, *loader.plan.problems]
+        self.printed_notes = [*contents.notes, *loader.plan.render_notes()]
         return Result(dict(+loader.counts), problems, loader.plan.notes.render())
 
-    async def export(self, suffix: str = ".csv") -> Path:
-        export, file = CatalogExport(self.office.host.peers), self._file.with_name(f"out{suffix}")
+    async def export(self, suffix: str = ".csv", zone: tzinfo = UTC) -> Path:
+        export = CatalogExport(self.office.host.peers, zone)
+        file = self._file.with_name(f"out{suffix}")
         await export.read()
         with file.open("wb") as output:
             (write_csv if suffix == ".csv" else write_workbook)(export.list_rows(), output)

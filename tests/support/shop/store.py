@@ -174,19 +174,28 @@ class MemoryStrongTable:
     def __init__(self, store: MemoryStore, name: str) -> None:
         self.name, self._store = name, store
         self.items: dict[FullKey, tuple[bytes | None, int]] = {}
+        self.unreadable: set[Key] = set()
+        """Keys whose `get` and `batch_get` find no quorum."""
 
     async def get(
         self, key: Key, *, sort_key: Key = b"", timeout_ms: float | None = None
     ) -> StrongItem:
         await self._store.read(self.name)
+        if key in self.unreadable:
+            raise QuorumNotReached(FAILURE)
         return self._item(_full_key(key, sort_key))
 
     async def batch_get(
         self, keys: Sequence[Key | tuple[Key, Key]], *, timeout_ms: float
-    ) -> list[StrongItem]:
+    ) -> list[StrongItem | QuorumNotReached]:
         await self._store.read(self.name)
         pairs = [key if isinstance(key, tuple) else (key, b"") for key in keys]
-        return [self._item(_full_key(*pair)) for pair in pairs]
+        return [
+            QuorumNotReached(FAILURE)
+            if pair[0] in self.unreadable
+            else self._item(_full_key(*pair))
+            for pair in pairs
+        ]
 
     async def batch_put(
         self, writes: Sequence[tuple[Key, Any, int]], *, timeout_ms: float

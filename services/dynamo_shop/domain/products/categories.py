@@ -2,13 +2,21 @@
 
 A product has a flat list of categories: `Clothing > Hoodies` puts it into both. A *condition* of a
 promotion, tax rate or search is one category or such a path, which requires all of its levels.
+
+The flat list of `Men > Watches, Women > Sale` would also meet `Men > Sale`. Where paths keep two
+categories apart like this, the list therefore ends with the paths themselves. They are part of the
+list so that every release stores, merges and passes them on with it.
 """
 
 import re
 import unicodedata
 from collections.abc import Collection, Iterable, Sequence, Set
+from itertools import combinations
 
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
+
+CATEGORIES_MAX = 32
+"""Per product, with its paths."""
 
 _NAME = re.compile(r"(?:\\[\\,>|;]|[^,>|;])+")
 _CONDITION = re.compile(r"(?:\\[\\,>|;]|[^,|;])+")
@@ -24,8 +32,37 @@ def is_for_sale(categories: Iterable[str]) -> bool:
 
 
 def split_categories(text: str) -> list[str]:
-    """Split `Home > Kitchen, Gifts`, and drop repeats. A backslash escapes a separator."""
-    return _split(_NAME, text)
+    """Split `Home > Kitchen, Gifts`, and drop repeats. A backslash escapes a separator.
+
+    The result ends with the paths if they keep categories apart, and there is room for them.
+    """
+    names = _split(_NAME, text)
+    paths = (
+        _split(_NAME, each) for each in _CONDITION.findall(unicodedata.normalize("NFKC", text))
+    )
+    with_paths = [*dict.fromkeys([*names, *(" > ".join(each) for each in paths if len(each) > 1)])]
+    is_needed = len(with_paths) > len(names) + 1 and list_separate_pairs(
+        {*map(fold_category, with_paths)}
+    )
+    return with_paths if is_needed and len(with_paths) <= CATEGORIES_MAX else names
+
+
+def drop_paths(categories: Sequence[str]) -> list[str]:
+    """Return a product's categories without the paths that follow them."""
+    paths = _select_paths({*map(fold_category, categories)})
+    return [each for each in categories if fold_category(each) not in paths]
+
+
+def list_separate_pairs(categories: Set[str]) -> set[tuple[str, str]]:
+    """Return the sorted pairs of folded categories that are in paths, but never in the same one."""
+    paths = [{*list_levels(each)} for each in _select_paths(categories)]
+    pairs = combinations(sorted(set[str]().union(*paths)), 2)
+    return {pair for pair in pairs if not any(path.issuperset(pair) for path in paths)}
+
+
+def list_level_pairs(condition: str) -> list[tuple[str, str]]:
+    """Return the sorted pairs of a condition's levels, none of which may be separate."""
+    return list(combinations(sorted(list_levels(condition)), 2))
 
 
 def split_conditions(text: str) -> list[str]:
@@ -45,9 +82,17 @@ def list_levels(condition: str) -> list[str]:
 
 def meets_condition(categories: Set[str], condition: str) -> bool:
     """Both arguments are folded. A category's own name may contain `>`."""
-    return condition in categories or (
-        ">" in condition and all(level in categories for level in list_levels(condition))
-    )
+    if condition in categories:
+        return True
+    if ">" not in condition or not categories >= {*list_levels(condition)}:
+        return False
+    return list_separate_pairs(categories).isdisjoint(list_level_pairs(condition))
+
+
+def _select_paths(categories: Set[str]) -> set[str]:
+    """A name with `>` is a path only if its levels are categories too, and another path exists."""
+    paths = {each for each in categories if " > " in each and categories >= {*list_levels(each)}}
+    return paths if len(paths) > 1 else set()
 
 
 def _split(pattern: re.Pattern[str], text: str) -> list[str]:
@@ -60,8 +105,23 @@ def _split(pattern: re.Pattern[str], text: str) -> list[str]:
 
 def join_categories(names: Iterable[str]) -> str:
     """Return a text that `split_categories` splits into these categories."""
-    normalized = (unicodedata.normalize("NFKC", name) for name in names)
-    return ", ".join(re.sub(r"[\\,>|;]", r"\\\g<0>", name) for name in normalized)
+    return ", ".join(map(_escape, names))
+
+
+def format_categories(categories: Sequence[str]) -> str:
+    """Like `join_categories`, for a product's list: paths are written as paths."""
+    names = drop_paths(categories)
+    paths = [each.split(" > ") for each in categories if each not in names]
+    texts = [" > ".join(map(_escape, path)) for path in paths]
+    loose = [_escape(name) for name in names if not any(name in path for path in paths)]
+    for parts in ([*texts, *loose], [*loose, *texts], [*map(_escape, names), *texts]):
+        if not paths or split_categories(", ".join(parts)) == list(categories):
+            return ", ".join(parts)
+    return join_categories(categories)
+
+
+def _escape(name: str) -> str:
+    return re.sub(r"[\\,>|;]", r"\\\g<0>", unicodedata.normalize("NFKC", name))
 
 
 def rejoin_categories(names: Sequence[str], existing: Collection[str]) -> list[str]:

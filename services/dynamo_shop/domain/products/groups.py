@@ -4,6 +4,9 @@ from collections.abc import Iterable
 
 from dynamo_protos.shop import catalog_pb2
 
+VARIANTS_MAX = 250
+"""The variants of a group that one call returns."""
+
 
 def group_key_of(product: catalog_pb2.Product) -> tuple[str, str]:
     """Return what the variants of a product have in common."""

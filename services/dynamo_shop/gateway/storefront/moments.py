@@ -1,8 +1,8 @@
 """Dates and times in staff forms, which are in the shop's time zone."""
 
-from datetime import UTC, datetime, tzinfo
+from datetime import datetime, tzinfo
 
-from dynamo_shop.domain.time_zones import parse_time_zone
+from dynamo_shop.domain.time_zones import convert_time, parse_time_zone
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.view import View
@@ -11,8 +11,6 @@ from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.traffic import TRAFFIC
 
 _FORMAT = "%Y-%m-%dT%H:%M"
-_LAST_S = datetime(9999, 12, 31, tzinfo=UTC).timestamp()
-"""The latest time that every zone can show."""
 
 
 async def choose_time_zone(view: View) -> tzinfo:
@@ -39,4 +37,4 @@ def parse_moment(form: Form, zone: tzinfo, name: str) -> int | None:
 def format_moment(at_ms: int, zone: tzinfo) -> str:
     if at_ms <= 0:
         return ""
-    return datetime.fromtimestamp(min(at_ms // 1000, _LAST_S), zone).strftime(_FORMAT)
+    return convert_time(at_ms, zone).strftime(_FORMAT)

@@ -11,7 +11,7 @@ from typing import Any
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.categories import join_categories, split_categories
+from dynamo_shop.domain.products.categories import format_categories, split_categories
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money
 from dynamo_shop.gateway.storefront.forms import Form
@@ -38,7 +38,7 @@ def read_values(stored: StoredProduct, on_hand: int | None, zone: tzinfo) -> Val
             "description": product.description,
             "brand": _as_line(product.brand),
             "picture": _as_line(product.picture),
-            "categories": _as_line(join_categories(product.categories)),
+            "categories": _as_line(format_categories(product.categories)),
             "attributes": "\n".join(attributes),
             "weight_grams": str(product.weight_grams or ""),
             "featured": "on" if product.featured else "",

@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, date, datetime
+from datetime import date
 from functools import cache, lru_cache
 from importlib.resources import files
 from typing import Any, NamedTuple
@@ -20,6 +20,7 @@ from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, tot
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
 from dynamo_shop.domain.orders import items_total, owed_for
 from dynamo_shop.domain.places import list_country_names, name_country
+from dynamo_shop.domain.time_zones import convert_time, format_document_date, format_time
 from dynamo_shop.gateway.storefront.artwork import (
     Artwork,
     choose_artwork,
@@ -66,12 +67,13 @@ def load_templates() -> jinja2.Environment:
         "amount": format_amount,
         "country": name_country,
         "day": lambda text: f"{date.fromisoformat(text):%a %-d %b}",
+        "document_date": format_document_date,
         "drawing": lambda name, categories: _render_drawing(choose_artwork(name, categories)),
         "enum": _get_enum_name,
         "explain": explain,
         "group_name": name_group,
         "label": _format_label,
-        "local": lambda at_ms, zone: datetime.fromtimestamp(at_ms // 1000, zone),
+        "local": convert_time,
         "money": format_money,
         "number": "{:,}".format,
         "options": _render_options,
@@ -82,8 +84,8 @@ def load_templates() -> jinja2.Environment:
         "segment": lambda text: quote(text, safe=""),
         "subtotal": _add_lines,
         "thumbnail": link_thumbnail,
+        "time": format_time,
         "times": lambda money, count: as_message(from_message("price", money).times(count)),
-        "utc": lambda at_ms: datetime.fromtimestamp(at_ms // 1000, UTC),
     }
     environment.globals |= {
         "countries": list_country_names(),

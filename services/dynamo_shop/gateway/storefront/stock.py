@@ -10,6 +10,7 @@ A product whose stock cannot be read is left out of the results, and affects no 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from dynamo_protos.shop import search_pb2
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.products.offers import is_product_or_its_offer
 from dynamo_shop.gateway.routes.catalog import list_group
@@ -54,6 +55,19 @@ async def read_stocks(view: View, ids: Iterable[str]) -> None:
         view.stocks |= dict.fromkeys(batch) | {each.product_id: each for each in found.stocks}
 
 
+async def list_needed_stocks(view: View, tile_ids: Iterable[str]) -> list[str]:
+    """Predict the stocks that these tiles will read, so that a page can read them with its own."""
+    ids = [id for id in tile_ids if view.shared.availability.peek(id) is None]
+    if not ids:
+        return []
+    indexed = await view.optional(
+        view.visit.call(
+            "search.ListAlternatives", product_ids=ids, with_variants=True, only_sold_out=True
+        )
+    )
+    return [*ids, *_list_ids(indexed)] if indexed else ids
+
+
 async def list_variants(view: View, group_id: str) -> list[Product]:
     """Return a group's variants, to choose among them. Their prices may lag. Raises PeerFailed."""
 
@@ -71,8 +85,7 @@ async def _read_availability(
     found = {each.product_id: Availability(is_sold_out=False) for each in readable}
     lacking = [each for each in readable if not _has_stock(view, each.product_id)]
     for batch in split_batches(lacking, CATALOG_BATCH_SIZE):
-        group_ids = {each.group_id for each in batch if each.group_id and with_variants}
-        alternatives = await _find_alternatives(view, batch, group_ids)
+        alternatives = await _find_alternatives(view, batch, with_variants=with_variants)
         offered_ids = await _select_offered(view, alternatives.offered_ids)
         in_stock = [each for each in alternatives.variants if _has_stock(view, each.product_id)]
         for product in batch:
@@ -83,18 +96,19 @@ async def _read_availability(
 
 
 async def _find_alternatives(
-    view: View, products: Sequence[Product], group_ids: set[str]
+    view: View, products: Sequence[Product], *, with_variants: bool
 ) -> _Alternatives:
     """Also read the variants' stock. Without search, this costs requests for each product."""
     ids = {each.product_id for each in products}
     indexed = await view.attempt(
-        view.visit.call("search.ListAlternatives", product_ids=ids, group_ids=group_ids)
+        view.visit.call("search.ListAlternatives", product_ids=ids, with_variants=with_variants)
     )
     if indexed is None:
+        group_ids = {each.group_id for each in products if each.group_id and with_variants}
         variants = [each for id in group_ids for each in await list_variants(view, id)]
         await read_stocks(view, (each.product_id for each in variants))
         return _Alternatives(variants, ids)
-    await read_stocks(view, [*indexed.offer_ids, *(each.product_id for each in indexed.variants)])
+    await read_stocks(view, _list_ids(indexed))
     offer_ids = [id for id in indexed.offer_ids if _has_stock(view, id)]
     offered_ids = {id for id in ids if any(is_product_or_its_offer(each, id) for each in offer_ids)}
     return _Alternatives(list(indexed.variants), offered_ids)
@@ -111,6 +125,10 @@ async def _select_offered(view: View, ids: Iterable[str]) -> set[str]:
 
     await for_each(ids, check, LOOKUP_CONCURRENCY)
     return offered_ids
+
+
+def _list_ids(indexed: search_pb2.Alternatives) -> list[str]:
+    return [*indexed.offer_ids, *(each.product_id for each in indexed.variants)]
 
 
 def _has_stock(view: View, id: str) -> bool:

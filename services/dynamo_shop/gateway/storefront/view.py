@@ -6,6 +6,7 @@ import re
 import secrets
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
+from datetime import UTC, tzinfo
 from functools import cached_property
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
@@ -103,6 +104,11 @@ class View:
         chosen = self.visit.cookies.get(CURRENCY)
         return chosen if chosen in self.shared.currencies.paused_currency_codes else ""
 
+    @property
+    def time_zone(self) -> tzinfo:
+        """The last known one of the shop. Times name their zone, so UTC can stand in for it."""
+        return self.visit.gateway.time_zone.last or UTC
+
     def get_form(self, *actions: str) -> Form:
         """Return the submitted form if it has one of these actions, or else a blank one."""
         return self.form if self.is_submission and self.path in actions else Form()
@@ -181,6 +187,11 @@ class View:
         await asyncio.gather(*parts)
         status = self.form.failure.status if self.form.failure else 200
         return self.respond(template, 422 if status == 401 else status, **context)
+
+    async def render_dated(self, template: str, /, **context: Any) -> Response:
+        """Like `render`, for a page that shows times."""
+        await self.optional(self.visit.load_time_zone())
+        return await self.render(template, **context)
 
     def respond(self, template: str, status: int, /, **context: Any) -> Response:
         """Respond with a page without calling any service."""

@@ -13,11 +13,11 @@ from dynamo_shop.domain.errors import (
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import NANOS, Money
+from dynamo_shop.domain.products.categories import CATEGORIES_MAX
 from dynamo_shop.domain.products.listings import check_market
 
 PRODUCT_BYTES_MAX = 64 * 1024
 """Encoded size without timestamps. BATCH_MAX products must fit gRPC clients' 4 MiB limit."""
-CATEGORIES_MAX = 32
 BATCH_MAX = 50
 """Products per batch read; each is one read in the store."""
 

@@ -21,6 +21,7 @@ from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, LimitExceeded, NotFound
 from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import as_message
+from dynamo_shop.domain.products.groups import VARIANTS_MAX
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
 from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
@@ -65,7 +66,6 @@ PRODUCTS = TableSpec("shop_product", "siblings", {"r": 1})
 FEATURED = TableSpec("shop_featured", "lww")
 VARIANTS = TableSpec("shop_variant", "lww")
 
-VARIANTS_MAX = 250
 PUT_BATCH_MAX = 500
 FEATURED_MAX = 50
 PAGE_DEFAULT, PAGE_MAX = 50, 100

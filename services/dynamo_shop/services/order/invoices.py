@@ -15,6 +15,7 @@ series that was started last.
 
 import asyncio
 from contextlib import suppress
+from datetime import tzinfo
 from typing import Any
 
 from dynamo_client import Conflict, DynamoError
@@ -24,7 +25,9 @@ from dynamo_shop.domain.addresses import format_address
 from dynamo_shop.domain.errors import FailedPrecondition, NotFound, ShopError
 from dynamo_shop.domain.orders import is_paid
 from dynamo_shop.domain.profile import describe_business
+from dynamo_shop.domain.time_zones import find_date
 from dynamo_shop.runtime.clients.profile import load_profile
+from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.order.records import OrderRecords
 from dynamo_shop.services.order.returns import check_is_paid
@@ -77,9 +80,9 @@ class Invoices:
             if invoice := await self.find(order.order_id, deadline):
                 return invoice
             profile = await load_profile(self._host.peers, deadline.left_ms())
-            invoice = _build_invoice(
-                _format_number("INV", series, count + 1), self._host.wall_ms(), profile, order
-            )
+            zone = await load_time_zone(self._host.peers, deadline.left_ms())
+            number = _format_number("INV", series, count + 1)
+            invoice = _build_invoice(number, self._host.wall_ms(), zone, profile, order)
             with suppress(Conflict):
                 await self._table.put(
                     _LAST,
@@ -177,12 +180,15 @@ class Invoices:
             await self._copy(decode_message(Invoice, *latest), deadline)
             return
         order_id, at, issued_ms = latest
+        # The counter has no room for the date: earlier releases expect exactly these values.
+        zone = await load_time_zone(self._host.peers, deadline.left_ms(), allow_cached=True)
 
         def note_number(order: Order) -> Order:
             for credit in order.credits[at : at + 1]:  # a cached order may not have it yet
                 # If the order was restored, a later credit may have taken the position.
                 if not (credit.number or (is_over and credit.at_ms > issued_ms)):
                     credit.number, credit.issued_ms = _format_number("CN", series, count), issued_ms
+                    credit.issue_date = find_date(issued_ms, zone)
             return order
 
         with suppress(NotFound):  # a restore of the orders has lost it
@@ -202,7 +208,9 @@ def _has_details(profile: ShopProfile) -> bool:
     return bool(profile.name and profile.address.strip())
 
 
-def _build_invoice(number: str, now_ms: int, profile: ShopProfile, order: Order) -> Invoice:
+def _build_invoice(
+    number: str, now_ms: int, zone: tzinfo, profile: ShopProfile, order: Order
+) -> Invoice:
     check_is_paid(order)
     if not _has_details(profile):
         message = "invoices need the shop's name and address; staff enter them under Shop details"
@@ -210,6 +218,8 @@ def _build_invoice(number: str, now_ms: int, profile: ShopProfile, order: Order)
     return Invoice(
         number=number,
         issued_ms=now_ms,
+        issue_date=find_date(now_ms, zone),
+        order_date=find_date(order.placed_ms, zone),
         shop_name=profile.name,
         seller_lines=describe_business(profile),
         buyer_lines=format_address(order.address),

@@ -14,13 +14,13 @@ expired. Only the order service may scan them, which is why `analytics` does not
 
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from itertools import pairwise
 
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_protos.shop.order_pb2 import DailySales, Order, SalesDay
-from dynamo_shop.domain.time_zones import find_day_start_ms
+from dynamo_shop.domain.time_zones import convert_time, find_day_start_ms
 from dynamo_shop.runtime.clients.time_zone import load_time_zone
 from dynamo_shop.runtime.events import ORDERS, PEER, consume_batches, read_order_change
 from dynamo_shop.runtime.peers import missing_peers_error
@@ -68,7 +68,7 @@ class SalesReport:
             load_time_zone(self._host.peers, deadline.left_ms()),
         )
         is_counted = await self._is_counted(restore_id, deadline)
-        today = datetime.fromtimestamp(self._host.wall_ms() // 1000, zone).date()
+        today = convert_time(self._host.wall_ms(), zone).date()
         dates = [today + timedelta(days=offset) for offset in range(1 - DAYS, 2)]
         spans = pairwise(find_day_start_ms(each, zone) for each in dates)
         periods = [list_periods(*span) for span in spans]

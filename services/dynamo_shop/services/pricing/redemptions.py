@@ -31,7 +31,7 @@ TOMBSTONES_MAX = 1_000
 WRITE_CONCURRENCY = 16
 
 _FORMAT = 1
-_COUNTED = "past orders are counted"
+_COUNTED_UNTIL = "orders are counted until"
 """Cannot collide with a promotion: ids contain no spaces."""
 
 
@@ -106,12 +106,12 @@ class Redemptions:
 
         await for_each(users, write, WRITE_CONCURRENCY)
 
-    async def has_past_orders(self) -> bool:
-        """Return whether the orders of earlier releases are counted."""
-        return (await self._table.get(_COUNTED)).found
+    async def read_counted_ms(self) -> int:
+        """Return the time of the newest order that a recount has seen, or 0."""
+        return int((await self._table.get(_COUNTED_UNTIL)).get(0))
 
-    async def mark_past_orders(self) -> None:
-        await self._table.put(_COUNTED, True)
+    async def save_counted_ms(self, placed_ms: int) -> None:
+        await self._table.put(_COUNTED_UNTIL, placed_ms)
 
     async def is_exhausted(
         self,

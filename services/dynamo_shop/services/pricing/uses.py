@@ -1,17 +1,17 @@
 """Background work: count the uses of promotions that checkout does not redeem (redemptions.py)."""
 
 import asyncio
-from contextlib import suppress
 
-from dynamo_client import DynamoError
 from dynamo_protos.shop import events_pb2, order_pb2, order_pb2_grpc
-from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.events import read_order_change
 from dynamo_shop.runtime.peers import Peers, call_peer
 from dynamo_shop.services.pricing.redemptions import Redemptions
+from dynamo_shop.store.recounts import repeat_recount
 from dynamo_shop.util.deadline import Deadline
 
 PAGE_ORDERS, RETRY_S, TIMEOUT_MS = 100, 2.0, 10_000
+OVERLAP_MS = 30 * 86_400_000
+"""How long after an order a recount still sees its cancellation. Raising it reads more orders."""
 
 
 class UseCounter:
@@ -23,21 +23,26 @@ class UseCounter:
         await self._redemptions.record_orders(orders, Deadline(TIMEOUT_MS))
 
     async def count_past_orders(self) -> None:
-        """Count the orders of earlier releases, once. Their events are already consumed."""
-        request = order_pb2.SearchOrdersRequest(limit=PAGE_ORDERS)
-        while not self._peers.missing("order"):
-            with suppress(DynamoError, ShopError):
-                if await self._redemptions.has_past_orders() or await self._count_pages(request):
-                    return
-            await asyncio.sleep(RETRY_S)
+        """Count the orders whose events an earlier release consumed, until cancelled."""
+        if not self._peers.missing("order"):
+            await repeat_recount(self._recount)
 
-    async def _count_pages(self, request: order_pb2.SearchOrdersRequest) -> bool:
-        """Advance `request` to the end; return False if the orders cannot all be listed yet."""
+    async def _recount(self) -> None:
+        """Read the orders from the newest back to OVERLAP_MS before the last complete count."""
         orders = self._peers.stub("order", order_pb2_grpc.OrderServiceStub)
-        while not (page := await call_peer(orders.SearchOrders, request, TIMEOUT_MS)).is_indexing:
+        request = order_pb2.SearchOrdersRequest(limit=PAGE_ORDERS)
+        counted_ms = await self._redemptions.read_counted_ms()
+        newest_ms = counted_ms
+        while True:
+            page = await call_peer(orders.SearchOrders, request, TIMEOUT_MS)
+            if page.is_indexing:
+                await asyncio.sleep(RETRY_S)
+                continue
             await self._redemptions.record_orders(page.orders, Deadline(TIMEOUT_MS))
-            if not page.next_page_token:
-                await self._redemptions.mark_past_orders()
-                return True
+            times_ms = [order.placed_ms for order in page.orders]
+            newest_ms = max([newest_ms, *times_ms])
+            if not page.next_page_token or any(ms < counted_ms - OVERLAP_MS for ms in times_ms):
+                break
             request.page_token = page.next_page_token
-        return False
+        if newest_ms > counted_ms:
+            await self._redemptions.save_counted_ms(newest_ms)

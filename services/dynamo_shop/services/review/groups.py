@@ -10,15 +10,17 @@ A review is stored under the variant for which it was written, and follows it in
 Invariant: every change of a product's reviews or group is followed by a `sync`. A timer precedes
 each write of a review, and the catalog's feed sets one for each reviewed product that changes.
 A `sync` counts after it has read the summary and stores by compare-and-set, so the last one wins.
+Releases before 0.9.0 do not sync, so a recount also compares the summaries with the reviews.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, TypeAlias
 
-from dynamo_client import Conflict, DynamoError
+from dynamo_client import MSGPACK, Conflict, DynamoError
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc
 from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.runtime.peers import call_peer
@@ -44,12 +46,14 @@ from dynamo_shop.store.batches import (
     read_strong_batch,
     require_success,
 )
+from dynamo_shop.store.recounts import repeat_recount
 from dynamo_shop.store.timers import TIMERS, DurableTimers
 from dynamo_shop.util.cache import Cache
-from dynamo_shop.util.concurrency import await_both, for_each, run_together
+from dynamo_shop.util.concurrency import await_both, for_each, run_together, split_batches
 from dynamo_shop.util.deadline import Deadline
 
 CONCURRENCY, TIMEOUT_MS, WAIT_MS, PAUSE_S, TIMER_POLL_S = 8, 10_000, 20_000, 2.0, 5.0
+CATALOG_BATCH_SIZE = 50
 CATALOG_LAG_MS = 12_000
 """How long the catalog's caches can be behind its feed."""
 UNSAVED_PRODUCTS = 10_000
@@ -149,11 +153,14 @@ class GroupSummaries:
         async def follow() -> None:
             while True:
                 with suppress(DynamoError, ShopError):
-                    await self._count_stored_reviews()
                     await self._follow_catalog()
                 await asyncio.sleep(PAUSE_S)
 
-        await run_together(self._timers.watch(on_timer, TIMER_POLL_S), follow())
+        await run_together(
+            self._timers.watch(on_timer, TIMER_POLL_S),
+            follow(),
+            repeat_recount(self._correct_summaries),
+        )
 
     async def _load(
         self, ids: Sequence[str], deadline: Deadline
@@ -214,12 +221,38 @@ class GroupSummaries:
                 self._pages.clear()
                 self._listed.clear()
 
-    async def _count_stored_reviews(self) -> None:
-        """Count the reviews of earlier releases, once."""
-        if not (await self._table.get(_COUNTED, timeout_ms=TIMEOUT_MS)).found:
-            keys = {entry.key.decode() async for entry in self._table.scan()}
-            ids = sorted(key for key in keys if " " not in key)
-            await for_each(ids, lambda id: self.sync(id, Deadline(TIMEOUT_MS)), CONCURRENCY)
+    async def _correct_summaries(self) -> None:
+        """Sync each product whose reviews differ from what the summaries count."""
+        ids = set[str]()
+        counted = defaultdict[str, dict[str, Any]](dict)
+        listed: dict[str, list[str]] = {}
+        is_marked = False
+        async for entry in self._table.scan():
+            key = entry.key.decode()
+            kind, _, name = key.partition(" ")
+            if key == _COUNTED:
+                is_marked = True
+            elif kind == "group":
+                for id, summary in entry.value.items():
+                    counted[id][name] = summary
+            elif kind == "groups":
+                listed[name] = entry.value
+            elif not name:
+                ids.add(key)
+
+        async def correct(id: str, groups: dict[str, str]) -> None:
+            deadline = Deadline(TIMEOUT_MS)
+            group_id = groups.get(id, "")
+            reviews = await self._reader.query(id, deadline) if group_id else []
+            expected = {group_id: summarize_variant(reviews, NEWEST)} if reviews else {}
+            is_equal = MSGPACK.encode(expected) == MSGPACK.encode(counted.get(id, {}))
+            if not is_equal or group_id not in listed.get(id, ()):
+                await self.sync(id, deadline)
+
+        for batch in split_batches(sorted(ids | counted.keys()), CATALOG_BATCH_SIZE):
+            groups = await self._find_groups(batch, Deadline(TIMEOUT_MS))
+            await for_each(batch, partial(correct, groups=groups), CONCURRENCY)
+        if not is_marked:
             await self._table.put(_COUNTED, True, timeout_ms=TIMEOUT_MS)
 
     async def _follow_catalog(self) -> None:

@@ -11,7 +11,8 @@ import tantivy
 from tantivy import Occur, Query
 
 from dynamo_protos.shop import catalog_pb2, search_pb2
-from dynamo_shop.domain.products.categories import fold_category, list_levels
+from dynamo_shop.domain.products.categories import fold_category, list_level_pairs, list_levels
+from dynamo_shop.domain.products.groups import VARIANTS_MAX
 from dynamo_shop.domain.products.results import ALL_FACET_VALUES, FACET_VALUES
 from dynamo_shop.services.search.facets import (
     FacetCounter,
@@ -35,7 +36,6 @@ from dynamo_shop.services.search.schema import (
 from dynamo_shop.services.search.windows import WindowFinder
 
 SUGGESTIONS = 8
-_VARIANTS_MAX = 250
 _CORRECTION_SAMPLE = 20
 _COMMON_WORD_PRODUCTS = 1_000
 
@@ -123,8 +123,10 @@ class IndexReader:
             )
         return next(self._load(query, 1), None)
 
-    def list_variants(self, group_ids: Iterable[str]) -> list[catalog_pb2.Product]:
-        """Return the groups' variants, with only the fields that choosing among them needs."""
+    def list_variants(self, product_ids: Iterable[str]) -> list[catalog_pb2.Product]:
+        """Return the products' variants, with only the fields that choosing among them needs."""
+        products = (self.find_product(hash_key(id)) for id in product_ids)
+        group_ids = {each.group_id for each in products if each and each.group_id}
         return [
             catalog_pb2.Product(
                 product_id=each.product_id,
@@ -133,7 +135,7 @@ class IndexReader:
                 price=each.price,
             )
             for id in group_ids
-            for each in self._load(self._term("group_key", hash_group(id)), _VARIANTS_MAX)
+            for each in self._load(self._term("group_key", hash_group(id)), VARIANTS_MAX)
         ]
 
     def list_sold_out(self) -> set[int]:
@@ -266,14 +268,18 @@ class IndexReader:
     def _match_filter(self, facet: str, values: Sequence[str]) -> Query:
         """A category may be a path, which requires all of its levels."""
         exact = match_any(self._schema, facet, values)
-        paths = [
-            Query.boolean_query([(Occur.Must, self._term(facet, level)) for level in levels])
-            for levels in (list_levels(each) for each in values if ">" in each)
-            if facet == "categories"
-        ]
+        paths = [self._match_path(each) for each in values if ">" in each and facet == "categories"]
         if not paths:
             return exact
         return Query.boolean_query([(Occur.Should, each) for each in (exact, *paths)])
+
+    def _match_path(self, path: str) -> Query:
+        """Match the products for which `meets_condition` holds."""
+        levels = [(Occur.Must, self._term("categories", level)) for level in list_levels(path)]
+        pairs = [
+            self._term("separate_categories", ">".join(each)) for each in list_level_pairs(path)
+        ]
+        return Query.boolean_query([*levels, *((Occur.MustNot, each) for each in pairs)])
 
     def _match_price(self, prices: PriceRange) -> Query:
         kind = tantivy.FieldType.Float

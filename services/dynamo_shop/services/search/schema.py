@@ -13,7 +13,7 @@ import tantivy
 from tantivy import Filter, TextAnalyzerBuilder, Tokenizer
 
 from dynamo_protos.shop import catalog_pb2
-from dynamo_shop.domain.products.categories import fold_category
+from dynamo_shop.domain.products.categories import drop_paths, fold_category, list_separate_pairs
 
 BOOSTS = {"name": 2.0, "brand_name": 1.5, "details": 1.0, "description": 1.0}
 """The stemmed text fields, and the weight of a match in each."""
@@ -62,7 +62,8 @@ def build_schema() -> tantivy.Schema:
         builder.add_text_field(name, tokenizer_name="words", index_option="basic")
     for name in (*FACETS, "unavailable_in", "currency", "grouped", "sold_out"):
         builder.add_text_field(name, fast=True, tokenizer_name="raw", index_option="basic")
-    builder.add_text_field("category_spellings", tokenizer_name="raw", index_option="basic")
+    for name in ("category_spellings", "separate_categories"):
+        builder.add_text_field(name, tokenizer_name="raw", index_option="basic")
     for name in KEYS:
         builder.add_integer_field(name, indexed=name in ("key", "group_key"), fast=True)
     builder.add_float_field("price", fast=True)
@@ -84,14 +85,14 @@ def derive_keys(product: catalog_pb2.Product) -> tuple[int, int, int, int]:
     """Return the values of KEYS."""
     key = hash_key(product.product_id)
     group = hash_group(product.group_id) if product.group_id else key
-    category = fold_category("".join(product.categories[-1:]))
+    category = fold_category("".join(drop_paths(product.categories)[-1:]))
     return key, group, hash_key(product.brand), hash_key(category)
 
 
 def collect_texts(product: catalog_pb2.Product) -> dict[str, str]:
     """Return the content of each text field."""
     name = _join([product.name, *(each.name for each in product.listings)])
-    labels = _join([*product.categories, *product.attributes.values()])
+    labels = _join([*drop_paths(product.categories), *product.attributes.values()])
     description = _join([product.description, *(each.description for each in product.listings)])
     brand = _normalize(product.brand)
     return {
@@ -113,7 +114,10 @@ def build_document(
         split = _split_runs if field in BOOSTS else _separate_scripts
         document.add_text(field, text if text.isascii() else split(text))
     exact: dict[str, Iterable[str]] = {
-        "categories": map(fold_category, product.categories),
+        "categories": map(fold_category, drop_paths(product.categories)),
+        "separate_categories": map(
+            ">".join, list_separate_pairs({*map(fold_category, product.categories)})
+        ),
         "category_spellings": [each for each in product.categories if each != fold_category(each)],
         "brands": [product.brand],
         "attributes": [f"{name}:{value}" for name, value in product.attributes.items()],

@@ -152,11 +152,15 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     async def ListAlternatives(
         self, request: search_pb2.ListAlternativesRequest, timeout_ms: float
     ) -> search_pb2.Alternatives:
-        for field in ("product_ids", "group_ids"):
-            if len(getattr(request, field)) > PAGE_MAX:
-                raise InvalidArgument(field, f"give at most {PAGE_MAX} {field}")
-        variants = await asyncio.to_thread(self._get_reader().list_variants, request.group_ids)
-        offer_ids = self._indexer.list_offers(request.product_ids)
+        if len(request.product_ids) > PAGE_MAX:
+            raise InvalidArgument("product_ids", f"give at most {PAGE_MAX} product_ids")
+        reader = self._get_reader()
+        ids = list(request.product_ids)
+        if request.only_sold_out:
+            ids = [id for id in ids if hash_key(id) in self._signals.sold_out.keys]
+        offer_ids = self._indexer.list_offers(ids)
+        has_variants = ids and request.with_variants
+        variants = await asyncio.to_thread(reader.list_variants, ids) if has_variants else []
         return search_pb2.Alternatives(variants=variants, offer_ids=offer_ids)
 
     @read_rpc

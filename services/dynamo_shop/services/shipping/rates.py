@@ -1,7 +1,7 @@
 """The rate table: shipping options by zone, weight and membership, with delivery estimates."""
 
 import re
-from datetime import datetime, time, timedelta, tzinfo
+from datetime import time, timedelta, tzinfo
 from typing import NamedTuple
 
 from dynamo_protos.shop import common_pb2, shipping_pb2
@@ -9,17 +9,12 @@ from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.orders import STANDARD_SHIPPING
-from dynamo_shop.domain.places import compact, expand_places, find_country
-from dynamo_shop.domain.time_zones import parse_time_zone
+from dynamo_shop.domain.places import find_country
+from dynamo_shop.domain.shipping_zones import Area, find_zone, list_areas
+from dynamo_shop.domain.time_zones import convert_time, parse_time_zone
 
 _CUTOFF = re.compile(r"(([01][0-9]|2[0-3]):[0-5][0-9])?")
 _YEAR_DAYS = 365
-
-
-class Zone(NamedTuple):
-    name: str
-    countries: frozenset[str]
-    postal_prefixes: tuple[str, ...]
 
 
 class ZoneRate(NamedTuple):
@@ -30,7 +25,7 @@ class ZoneRate(NamedTuple):
 
 
 class RateTable(NamedTuple):
-    zones: tuple[Zone, ...]
+    areas: tuple[Area, ...]
     rates: tuple[ZoneRate, ...]
     time_zone: tzinfo
     routes: tuple[shipping_pb2.CarrierRoute, ...]
@@ -74,7 +69,7 @@ class RateTable(NamedTuple):
         if (grams := parcel.weight_grams) < 0:
             raise InvalidArgument("weight_grams", f"weight_grams must not be negative, got {grams}")
         zone = self._find_zone(parcel.address)
-        now = datetime.fromtimestamp(now_ms / 1000, self.time_zone)
+        now = convert_time(now_ms, self.time_zone)
         for row, cost, cost_per_kg, cutoff in self.rates:
             is_late = cutoff is not None and now.time() >= cutoff
             if (
@@ -96,22 +91,15 @@ class RateTable(NamedTuple):
         return None
 
     def _find_zone(self, address: common_pb2.Address) -> str:
-        country, postal_code = find_country(address.country), compact(address.postal_code)
-        for name, countries, prefixes in self.zones:
-            if country in countries and (not prefixes or postal_code.startswith(prefixes)):
-                return name
-        return ""
+        return find_zone(self.areas, find_country(address.country), address.postal_code)
 
 
 def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
-    zones = []
     for zone in table.zones:
         check_id("zones.name", zone.name)
         if not zone.countries:
             raise InvalidArgument("zones.countries", f"zone {zone.name!r} needs a country")
-        countries = expand_places(zone.countries)
-        zones.append(Zone(zone.name, countries, tuple(map(compact, zone.postal_prefixes))))
-    names = {"", *(zone.name for zone in zones)}
+    names = {"", *(zone.name for zone in table.zones)}
     rates = tuple(_parse_rate(row, names, table.rates[0].cost.currency_code) for row in table.rates)
     if not any(rate.row.option == STANDARD_SHIPPING for rate in rates):
         raise InvalidArgument(
@@ -123,7 +111,8 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
             if name not in known:
                 message = f"unknown {field} {name[:64]!r}; add it to the table first"
                 raise InvalidArgument(f"routes.{field}", message)
-    return RateTable(tuple(zones), rates, parse_time_zone(table.time_zone), tuple(table.routes))
+    areas = tuple(list_areas(table.zones))
+    return RateTable(areas, rates, parse_time_zone(table.time_zone), tuple(table.routes))
 
 
 def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str], currency: str) -> ZoneRate:

@@ -77,6 +77,9 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
     async def GetRates(
         self, request: shipping_pb2.GetRatesRequest, timeout_ms: float
     ) -> shipping_pb2.ShippingRates:
+        if request.only_time_zone:
+            zone = (await self._rates.get(timeout_ms)).time_zone
+            return shipping_pb2.ShippingRates(time_zone=str(zone))
         return await self._rates.read(timeout_ms)
 
     @write_rpc

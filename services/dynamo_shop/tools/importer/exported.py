@@ -5,12 +5,13 @@ An import therefore changes a part only if its cells differ from these.
 """
 
 from collections.abc import Mapping
-from datetime import datetime
+from contextlib import suppress
+from datetime import UTC, datetime, tzinfo
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.json_messages import format_amount
 from dynamo_shop.domain.money import DECIMALS, Money, as_message
-from dynamo_shop.domain.products.categories import join_categories
+from dynamo_shop.domain.products.categories import format_categories
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import as_text
 from dynamo_shop.tools.importer.prices import read_prices
@@ -21,7 +22,7 @@ _EXCEL_CELL_CHARS = 32_000
 """Excel cuts a cell soon after this length."""
 
 
-def render_cells(stored: StoredProduct, record: ImportRecord) -> dict[str, str]:
+def render_cells(stored: StoredProduct, record: ImportRecord, zone: tzinfo = UTC) -> dict[str, str]:
     """Return the cells by field, without the stock and the options."""
     product = stored.product
     texts = {
@@ -30,7 +31,7 @@ def render_cells(stored: StoredProduct, record: ImportRecord) -> dict[str, str]:
         "group": product.group_id,
         "status": "active",
         "description": product.description,
-        "categories": join_categories(product.categories),
+        "categories": format_categories(product.categories),
         "brand": product.brand,
         "picture": product.picture,
         "weight": str(product.weight_grams or ""),
@@ -39,7 +40,7 @@ def render_cells(stored: StoredProduct, record: ImportRecord) -> dict[str, str]:
     rendered = {field: as_text(text) for field, text in texts.items()}
     for field in ("sku", "name"):
         rendered[field] = rendered[field] or product.product_id
-    return rendered | _render_prices(stored, record)
+    return rendered | _render_prices(stored, record, zone)
 
 
 def list_options(product: Product) -> list[tuple[str, str, str]]:
@@ -55,7 +56,7 @@ def list_options(product: Product) -> list[tuple[str, str, str]]:
     ]
 
 
-def _render_prices(stored: StoredProduct, record: ImportRecord) -> dict[str, str]:
+def _render_prices(stored: StoredProduct, record: ImportRecord, zone: tzinfo) -> dict[str, str]:
     prices = read_prices(stored)
     rendered = dict.fromkeys((*AMOUNTS, "sale start", "sale end"), "")
     rendered |= {"currency": prices.current.currency_code, "price": _format_price(prices.current)}
@@ -63,7 +64,10 @@ def _render_prices(stored: StoredProduct, record: ImportRecord) -> dict[str, str
     is_compared = record.has_compare_price and not prices.changes
     if sale and sale.nanos and not is_compared:
         rendered |= {"price": _format_price(prices.listed), "sale price": _format_price(sale)}
-        rendered |= {"sale start": _format_moment(start), "sale end": _format_moment(end)}
+        rendered |= {
+            "sale start": _format_moment(start, zone),
+            "sale end": _format_moment(end, zone),
+        }
     elif prices.current != prices.listed:
         rendered["compare price"] = _format_price(prices.listed)
     return rendered
@@ -75,6 +79,9 @@ def is_unedited(field: str, row: Mapping[str, str], exported: Mapping[str, str])
     if field in AMOUNTS:
         is_ambiguous = text[-4:-3] in (".", ",") and text != original
         return not is_ambiguous and _strip_zeros(text.replace(",", ".")) == _strip_zeros(original)
+    if field in ("sale start", "sale end"):
+        with suppress(ValueError):  # the export may have had another time zone
+            return datetime.fromisoformat(text) == datetime.fromisoformat(original)
     return _is_same_text(text, original)
 
 
@@ -101,5 +108,9 @@ def _format_price(price: Money) -> str:
     return f"{text}0" if text[-4:-3] == "." and DECIMALS.get(price.currency_code) != 3 else text
 
 
-def _format_moment(moment: datetime | None) -> str:
-    return moment.isoformat().replace("+00:00", "Z") if moment else ""
+def _format_moment(moment: datetime | None, zone: tzinfo) -> str:
+    if moment is None:
+        return ""
+    with suppress(OverflowError):  # the last hours of the year 9999
+        moment = moment.astimezone(zone)
+    return moment.isoformat().replace("+00:00", "Z")

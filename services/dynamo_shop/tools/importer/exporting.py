@@ -4,6 +4,7 @@ import codecs
 import csv
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, tzinfo
 from decimal import Decimal
 from typing import IO, TypeAlias
 
@@ -27,7 +28,8 @@ _NUMBERS = (*AMOUNTS, "stock", "weight")
 class CatalogExport:
     """Collects the catalog in a temporary file, in which a product's variants are adjacent."""
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, zone: tzinfo = UTC) -> None:
+        self._zone = zone
         self._catalog, self._stocks = CatalogLookup(peers), StockLookup(peers)
         self._database = open_scratch(self, _SCHEMA)
         self._option_columns = 1
@@ -62,7 +64,7 @@ class CatalogExport:
             stored, record = await self._catalog.get(id)
             if stored is None or stored.product.removed:
                 continue
-            row = render_cells(stored, record)
+            row = render_cells(stored, record, self._zone)
             row |= {"stock": str(shelf.units), EXPORTED_STOCK: shelf.render()}
             row[EXPORTED_VERSION] = render_version(stored, record)
             for number, (_, name, value) in enumerate(list_options(stored.product), 1):

@@ -23,6 +23,7 @@ from dynamo_shop.tools.importer.names import derive_unkeyed_id, name_variant
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.platforms import woocommerce
+from dynamo_shop.tools.importer.price_notes import FREE_WARNING
 from dynamo_shop.tools.importer.prices import PriceParser
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
@@ -212,6 +213,8 @@ class _ProductBuilder:
         if "price" in columns.titles and (name or "price" in row.cells):
             prices = self._prices.parse(row)
             product.price.CopyFrom(as_message(prices.current))
+            if not prices.current.nanos:
+                self._note(FREE_WARNING, row)
             if prices.regular:
                 product.regular_price.CopyFrom(as_message(prices.regular))
         if name and "price" in columns.titles:
@@ -265,7 +268,8 @@ class _ProductBuilder:
             code = self._options.shop_currency or "USD"
             notes.append(f"prices without a currency are in {code}; pass --currency to change it")
         if contents.price_changes and not self._options.timezone:
-            notes.append("sale dates without an offset are in UTC; pass --timezone to change it")
+            assumed = f"sale dates without an offset are in {self._options.shop_time_zone}"
+            notes.append(f"{assumed}; pass --timezone to change it")
         return notes
 
 

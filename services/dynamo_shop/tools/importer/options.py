@@ -1,7 +1,7 @@
 """The user's choices for reading a product file."""
 
 from dataclasses import dataclass, field
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
 
 from dynamo_shop.tools.importer.progress import Progress
 
@@ -14,7 +14,7 @@ class ReadOptions:
     tax: str = ""
     """`included` or `excluded`: the column to read if the file has both prices."""
     timezone: tzinfo | None = None
-    """Of sale dates without an offset. None means UTC."""
+    """Of sale dates without an offset. None means `shop_time_zone`."""
     image_base: str = ""
     """The URL that precedes image paths."""
     fetches_images: bool = False
@@ -22,6 +22,8 @@ class ReadOptions:
     """Decides which sales are running. None means the clock's time."""
     shop_currency: str = ""
     """Of prices that name none, unless the user chose one. Empty until the shop has been asked."""
+    shop_time_zone: tzinfo = UTC
+    """UTC until the shop has been asked."""
     progress: Progress = field(default_factory=Progress)
     skips_invalid: bool = False
     """Whether a row of the wrong length is a problem of its line, rather than of the file."""

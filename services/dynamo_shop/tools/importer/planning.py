@@ -23,6 +23,7 @@ from dynamo_shop.tools.importer.merchant import SKU_CHARS, check_row_product
 from dynamo_shop.tools.importer.names import fold_words, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
+from dynamo_shop.tools.importer.price_notes import FREE_WARNING, list_price_notes
 from dynamo_shop.tools.importer.priced_categories import PricedCategories
 from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
@@ -86,6 +87,8 @@ class Plan:
     """Begins with one step for each of the file's products."""
     problems: Spool[str] = field(default_factory=Spool)
     notes: LineNotes = field(default_factory=LineNotes)
+    price_notes: LineNotes = field(default_factory=LineNotes)
+    """The changes to what customers pay that the file asks for."""
     without_stock: int = 0
     """The number of new products for which neither the file nor the user gives a stock."""
     scheduled: int = 0
@@ -93,6 +96,9 @@ class Plan:
     unrecorded_counts: Spool[int] = field(default_factory=Spool)
     """The steps with a count that a missing stock status may have overruled."""
     exported_counts: Spool[ExportedCount] = field(default_factory=Spool)
+
+    def render_notes(self) -> list[str]:
+        return [*self.price_notes.render(), *self.notes.render()]
 
 
 class Planner:
@@ -301,6 +307,12 @@ class Planner:
         old = stored.product if stored else None
         for warning in await self._categories.list_warnings(old, update.product):
             self._plan.notes.add(warning, row.line)
+        if stored:
+            for note in list_price_notes(stored, update):
+                self._plan.price_notes.add(note, row.line)
+            is_free = not (update.product.price.units or update.product.price.nanos)
+            if is_free and not known.sold and not product.HasField("price"):
+                self._plan.notes.add(FREE_WARNING, row.line)  # merchant.py notes a stated price
         if known.sold:
             self._track_description(row, known.sold, update.product)
         record = context.remember(product, update.product)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import pricing_pb2, pricing_pb2_grpc
 from dynamo_protos.shop.catalog_pb2 import Product
-from dynamo_shop.domain.products.categories import fold_category, split_categories
+from dynamo_shop.domain.products.categories import fold_category, meets_condition, split_categories
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.tools.importer.batching import CALL_TIMEOUT_MS
 
@@ -25,7 +25,8 @@ class _Rule(NamedTuple):
     product_ids: frozenset[str] = frozenset()
 
     def covers(self, product_id: str, categories: frozenset[str]) -> bool:
-        return product_id in self.product_ids or not self.categories.isdisjoint(categories)
+        is_met = any(meets_condition(categories, each) for each in self.categories)
+        return is_met or product_id in self.product_ids
 
 
 class PricedCategories:

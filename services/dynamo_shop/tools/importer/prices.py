@@ -244,7 +244,7 @@ class PriceParser:
             return moment.replace(tzinfo=UTC)
         if includes_day and moment.time() == time() and moment.year < datetime.max.year:
             moment += timedelta(days=1)
-        return moment.replace(tzinfo=self._options.timezone or UTC)
+        return moment.replace(tzinfo=self._options.timezone or self._options.shop_time_zone)
 
 
 def _check_kept_sale(sale: Money, regular: Money) -> None:

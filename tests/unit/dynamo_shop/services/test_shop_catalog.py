@@ -11,9 +11,9 @@ from dynamo_client import MSGPACK
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, UnreadableValue
 from dynamo_shop.domain.money import Money, as_message
+from dynamo_shop.domain.products.categories import CATEGORIES_MAX
 from dynamo_shop.services.catalog.logic import (
     BATCH_MAX,
-    CATEGORIES_MAX,
     PRODUCT_BYTES_MAX,
     Product,
     as_value,

@@ -195,9 +195,17 @@ async def test_uses_of_a_promotion_in_an_earlier_release_are_counted_once(
         await buy(shop, name)
     table = shop.shop.store.strong("shop_redemption")
     table.items.clear()
+    await table.put("past orders are counted", True)  # release 0.9.0, before a rollback
     for _ in range(2):
-        await table.delete("past orders are counted")
         await shop.close_for(1)
         await passing(10)
         listed = await shop.ask("pricing", "ListPromotions", pricing_pb2.ListPromotionsRequest())
         assert listed.promotions[-1].redemptions == 2
+    counted = dict(table.items)
+    await buy(shop, "cat")
+    await passing(10)
+    table.items = counted  # as if an earlier release had consumed the order's events
+    await shop.close_for(1)
+    await passing(10)
+    listed = await shop.ask("pricing", "ListPromotions", pricing_pb2.ListPromotionsRequest())
+    assert listed.promotions[-1].redemptions == 3

@@ -229,3 +229,34 @@ def test_a_groups_pages_need_only_the_planned_reads(include_hidden: bool, size: 
         read = (each for each in stored if each.user_id in users or each.product_id in whole)
         assert query.select(read) == listed[at : at + size]
         assert len(whole) <= (at + size - 1) // newest
+
+
+def test_a_groups_summary_corrects_itself_after_a_rollback() -> None:
+    async def run() -> None:
+        simulated = SimulatedShop(1, faults=0.0, services=("catalog", "review"))
+        process = simulated.start()
+        catalog, stub = process.stub("catalog", None), process.stub("review", None)
+        for id in "abc":
+            await catalog.PutProduct(
+                catalog_pb2.PutProductRequest(product=product(id, group_id="g")), 5
+            )
+        for id in "ab":
+            review = pb.Review(product_id=id, user_id="ann", stars=5)
+            await stub.PutReview(pb.PutReviewRequest(review=review), 5)
+        await passing(reader.WRITE_MS / 1000 + 60)
+        table = simulated.store.strong("shop_review")
+        await table.delete("a", sort_key="ann")  # as release 0.8.0 does it
+        for id in "bc":
+            await table.put(
+                id, logic.as_value(logic.Review(id, "bob", 1, "", "", "")), sort_key="bob"
+            )
+        simulated.start()
+        await passing(reader.CACHE_TTL_S + 5)
+        request = pb.ListProductReviewsRequest(product_id="a", with_variants=True)
+        assert (await stub.ListProductReviews(request, 5)).rating.histogram == [2, 0, 0, 0, 1]
+        summary = await table.get("group g")
+        simulated.start()
+        await passing(5)
+        assert (await table.get("group g")).version == summary.version
+
+    run_virtually(run())

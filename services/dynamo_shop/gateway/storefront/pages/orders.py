@@ -48,7 +48,7 @@ from dynamo_shop.runtime.traffic import Traffic
 async def show_orders(view: View) -> Response:
     listed = await view.run(LIST_ORDERS, limit=10, page_token=view.page_token)
     await load_pictures(view, (line for order in listed.orders for line in order.lines[:1]))
-    return await view.render("account/orders.html", listed=listed)
+    return await view.render_dated("account/orders.html", listed=listed)
 
 
 async def show_order(view: View) -> Response:
@@ -60,7 +60,7 @@ async def show_order(view: View) -> Response:
     is_over = is_cancelled(order) or order.fulfilment_state == order_pb2.FULFILMENT_STATE_RETURNED
     units = Counter[str]() if is_over else count_refundable(order)
     is_open = not is_shipped(order) and not is_cancelled(order)
-    return await view.render(
+    return await view.render_dated(
         "account/order.html",
         order=order,
         shipment=shipment,

@@ -15,7 +15,7 @@ from dynamo_shop.gateway.routes.recommendation import BOUGHT_TOGETHER, SIMILAR
 from dynamo_shop.gateway.routes.review import LIST_REVIEWS, PUT_REVIEW
 from dynamo_shop.gateway.storefront.page import Page, find_route
 from dynamo_shop.gateway.storefront.stock import (
-    check_availability,
+    list_needed_stocks,
     list_variants,
     read_stocks,
     select_sold_out,
@@ -66,14 +66,14 @@ async def show_product(view: View) -> Response:
     )
     linked = {each.product_id: each for _, values in variants for each in values.values()}
     tiles = (each.product_id for found in related if found for each in found.products)
-    unchecked = (each for each in tiles if view.shared.availability.peek(each) is None)
+    unchecked = await list_needed_stocks(view, tiles)
     await view.optional(read_stocks(view, [id, *linked, *unchecked]))
     (choices, click), sold_out, rows = await asyncio.gather(
         _list_choices(view, product, offered),
         view.optional(select_sold_out(view, [*linked.values()] if view.stocks else [])),
         _build_rows(view, product, related),
     )
-    return await view.render(
+    return await view.render_dated(
         "product.html",
         product=product,
         best=choices[0],
@@ -133,8 +133,6 @@ async def _link_variants(view: View, product: catalog_pb2.Product) -> VariantLin
 
 
 async def _build_rows(view: View, product: catalog_pb2.Product, related: list[Any]) -> list[Row]:
-    tiles = [each for found in related if found for each in found.products]
-    await view.optional(check_availability(view, tiles))  # one batch for all rows
     rows = await asyncio.gather(*map(partial(fill_row, view), ROWS, related))
     others = [omit_groups(row, [product]) for row in rows]
     return list({row.title: row for row in others if row}.values())  # both may be the fallback

@@ -23,14 +23,14 @@ async def show_seller(view: View) -> Response:
     except HttpError as error:
         if error.status != 404:
             raise
-        return await view.render("account/seller.html", seller=None)
+        return await view.render_dated("account/seller.html", seller=None)
     listed, ledger = await asyncio.gather(
         view.run(LIST_OFFERS, page_token=view.page_token),
         view.run(GET_LEDGER, page_token=view.query.get("ledger", "")),
     )
     products = await fetch_products(view, [offer.product_id for offer in listed.offers])
     names = {product.product_id: product.name for product in products}
-    return await view.render(
+    return await view.render_dated(
         "account/seller.html", seller=seller, listed=listed, names=names, ledger=ledger
     )
 

@@ -80,7 +80,6 @@ function followOrder(order, delayMs = RECONNECT_MS.first) {
       order.replaceChildren(...fresh.children);
     }
     order.dataset.sequence = fresh.dataset.sequence;
-    localizeTimes();
     document.getElementById("announcement").textContent = order.querySelector("#status").textContent;
     delayMs = RECONNECT_MS.first;
   }
@@ -93,13 +92,6 @@ function followOrder(order, delayMs = RECONNECT_MS.first) {
     const nextMs = Math.min(2 * delayMs, RECONNECT_MS.longest);
     if (!isRefused) setTimeout(() => followOrder(order, nextMs), delayMs);
   };
-}
-
-function localizeTimes() {
-  for (const time of document.querySelectorAll("time:not([data-fixed])")) {
-    const timeStyle = "seconds" in time.dataset ? "medium" : "short";
-    time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle });
-  }
 }
 
 // Feeds recommendations, ranking and KPIs. The service discards the events of visitors who have opted out.
@@ -128,5 +120,4 @@ for (const input of document.querySelectorAll("[data-megabytes]")) {
 // Back and reload then fetch a refused form's page, where the browser would offer to send it again.
 if (document.body.dataset.formUrl) history.replaceState(null, "", document.body.dataset.formUrl);
 document.querySelector("[aria-invalid]")?.focus();
-localizeTimes();
 if (document.body.dataset.event) recordEvent(document.body.dataset);

@@ -56,8 +56,9 @@ def split_categories(paths: str) -> str:
     root = re.escape(paths.partition("/")[0][:100])
     split = re.split(rf"\||,(?! )|, +(?={root}/)", paths)
     names = [re.split(r"(?<!\\)/", path) for path in split]
-    shown = [name for path in names for name in path[1:] or path if name != "Default Category"]
-    return join_categories(html.unescape(name).replace("\\/", "/") for name in shown)
+    shown = [[name for name in path[1:] or path if name != "Default Category"] for path in names]
+    levels = ([html.unescape(name).replace("\\/", "/") for name in path] for path in shown if path)
+    return ", ".join(" > ".join(join_categories([name]) for name in path) for path in levels)
 
 
 def _is_parent(row: Row) -> bool:

@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import DECIMALS
+from dynamo_shop.domain.time_zones import find_date
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.currency import (
     GET_SETTINGS,
@@ -20,6 +21,7 @@ from dynamo_shop.gateway.routes.currency import (
     list_unchargeable,
 )
 from dynamo_shop.gateway.storefront.editing import check_unchanged
+from dynamo_shop.gateway.storefront.moments import choose_time_zone
 from dynamo_shop.gateway.storefront.page import declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.pages.staff.promotions import LIST_PROMOTIONS
 from dynamo_shop.gateway.storefront.rendering import LOCALE
@@ -63,11 +65,13 @@ async def choose_shop_currency(view: View) -> Response:
 
 async def save_rate(view: View) -> Response:
     code = view.params.get("currency_code") or view.form["currency_code"]
+    zone = await view.attempt(choose_time_zone(view))
+    today = find_date(view.visit.gateway.wall_ms(), zone) if zone else ""
 
     def change(settings: dict[str, Any]) -> None:
         form = view.form
         typed = form["rate"] if form["rate"] == form["shown"] else form.read_decimal("rate")
-        rate = {"currency_code": code, "rate": typed}
+        rate = {"currency_code": code, "rate": typed, "date": today}
         old = next((each for each in settings["rates"] if each["currency_code"] == code), None)
         if old:
             check_unchanged("rate", form["shown"], old["rate"], typed)

@@ -10,7 +10,7 @@ from dynamo_shop.gateway.storefront.view import View
 
 async def show_reviews(view: View) -> Response:
     listed = await view.run(LIST_REVIEWS, page_token=view.page_token)
-    return await view.render("staff/fraud.html", listed=listed)
+    return await view.render_dated("staff/fraud.html", listed=listed)
 
 
 async def decide(view: View) -> Response:

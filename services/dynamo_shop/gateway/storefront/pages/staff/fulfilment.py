@@ -79,7 +79,7 @@ async def show_jobs(view: View) -> Response:
     products = await view.attempt(fetch_products(view, sorted(ids)))
     view.products = {product.product_id: product for product in products or ()}
     numbers = {job.job_id: derive_order_number(job.job_id) for job in listed.jobs}
-    return await view.render("staff/jobs.html", listed=listed, numbers=numbers)
+    return await view.render_dated("staff/jobs.html", listed=listed, numbers=numbers)
 
 
 _ADVANCE = build_action(ADVANCE_JOB, "done", "state", "warehouse_id")

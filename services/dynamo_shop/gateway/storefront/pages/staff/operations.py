@@ -44,7 +44,7 @@ async def show_stuck(view: View) -> Response:
     }
     calls = (view.run(route, page_token=view.query.get(name, "")) for name, route in routes.items())
     pages = await asyncio.gather(*map(view.attempt, calls))
-    return await view.render("staff/stuck.html", **dict(zip(routes, pages, strict=True)))
+    return await view.render_dated("staff/stuck.html", **dict(zip(routes, pages, strict=True)))
 
 
 async def retry_failed_refund(view: View) -> Response:

@@ -34,8 +34,7 @@ async def show_orders(view: View) -> Response:
         error.fields = {"q" if name == "query" else name: why for name, why in error.fields.items()}
         search.reject(error)
         view.form.reject(error)
-    zone, returns, stuck, failed, is_demo = await asyncio.gather(
-        view.attempt(choose_time_zone(view)),
+    returns, stuck, failed, is_demo = await asyncio.gather(
         view.attempt(view.run(LIST_OPEN_RETURNS)),
         view.optional(view.run(LIST_STUCK)),
         view.optional(view.run(LIST_FAILED_REFUNDS)),
@@ -43,9 +42,8 @@ async def show_orders(view: View) -> Response:
     )
     orders = listed.orders if listed else ()
     await load_pictures(view, (line for order in orders for line in order.lines[:1]))
-    return await view.render(
+    return await view.render_dated(
         "staff/orders.html",
-        zone=zone,
         search=search,
         listed=listed,
         page_size=PAGE_ORDERS,
@@ -60,7 +58,7 @@ async def show_orders(view: View) -> Response:
 async def show_returns(view: View) -> Response:
     listed = await view.run(LIST_OPEN_RETURNS, page_token=view.page_token)
     await load_pictures(view, (line for order in listed.orders for line in order.lines[:1]))
-    return await view.render("staff/returns.html", listed=listed)
+    return await view.render_dated("staff/returns.html", listed=listed)
 
 
 async def download_orders(view: View) -> Response:
@@ -68,12 +66,13 @@ async def download_orders(view: View) -> Response:
     search, token, text = Form(view.query.multi_items()), "", io.StringIO()
     rows = csv.writer(text, quoting=csv.QUOTE_ALL)  # some locales split unquoted cells at `;`
     rows.writerow(ORDER_COLUMNS)
+    zone = await choose_time_zone(view)
     unpaid = await _find_unpaid_cancellations(view)
     for _ in range(DOWNLOAD_PAGES_MAX):
         page = await _search(view, search, DOWNLOAD_PAGE_ORDERS, token)
         if page.is_indexing:
             raise HttpError(409, "INCOMPLETE", "older orders are still being indexed; try later")
-        rows.writerows(build_order_row(each, each.order_id in unpaid) for each in page.orders)
+        rows.writerows(build_order_row(each, each.order_id in unpaid, zone) for each in page.orders)
         if not (token := page.next_page_token):
             headers = {"content-disposition": 'attachment; filename="orders.csv"'}
             # Excel reads UTF-8 only after a byte order mark.

@@ -1,6 +1,7 @@
 """The shipping table, edited one rate or zone at a time.
 
-The first match applies, so an edit moves its entry ahead of more general ones.
+The first matching rate applies, so an edit moves its entry ahead of more general ones. Zones are
+listed in the same way.
 """
 
 import math
@@ -17,6 +18,7 @@ from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.domain.places import expand_places, find_country, name_place
+from dynamo_shop.domain.shipping_zones import match_countries
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.storefront.editing import (
     find_row,
@@ -44,7 +46,7 @@ async def show_shipping(view: View) -> Response:
         table=table,
         key_of=hash_message,
         list_countries=_list_countries,
-        matched=_match_zones(table),
+        matched=match_countries(table.zones),
         zones={"": "Everywhere"} | {each.name: each.name.replace("_", " ") for each in table.zones},
         currency=table.rates[0].cost.currency_code,
         rate=None if rate is None else table.rates[rate],
@@ -121,6 +123,7 @@ async def _edit(change: Callable[[Form, ShippingRates], None], notice: str, view
     expected = hash_message(table)
     change(view.form, table)
     await view.run(PUT_SHIPPING_RATES, **to_json(table) | {"expected_sha256": expected})
+    view.visit.gateway.time_zone.invalidate()
     return view.redirect(PATH, notice)
 
 
@@ -170,16 +173,6 @@ def _list_users(table: ShippingRates, zone: str) -> list[Any]:
 
 def _list_countries(zone: ShippingZone) -> str:
     return ", ".join(map(name_place, zone.countries))
-
-
-def _match_zones(table: ShippingRates) -> list[frozenset[str]]:
-    """Return each zone's countries, without those that an earlier zone takes whole."""
-    matched, taken = [], set[str]()
-    for zone in table.zones:
-        matched.append(expand_places(zone.countries) - taken)
-        if not zone.postal_prefixes:
-            taken |= matched[-1]
-    return matched
 
 
 def _to_id(name: str) -> str:

@@ -1,0 +1,70 @@
+"""A condition such as `Men > Sale` matches within one of a product's paths."""
+
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from shop.budget import metered_shop
+from shop.catalog import product
+from timing.virtual_loop import passing, run_virtually
+
+from dynamo_shop.domain.products.categories import (
+    drop_paths,
+    fold_category,
+    format_categories,
+    meets_condition,
+    split_categories,
+)
+from dynamo_shop.tools.importer.platforms import magento
+
+IS_MENS_SALE = {
+    "Men > Watches, Women > Sale": False,
+    "Women > Sale, Men > Watches": False,
+    "Women > Sale, Men > Sale, Men > Watches": True,
+    "Men > Shoes > Sale, Women > Shoes": True,
+    "Men > Watches, Sale": True,
+    "Men, Watches, Women, Sale": True,
+    "Men > Watches": False,
+}
+
+
+@pytest.mark.parametrize(("text", "expected"), IS_MENS_SALE.items())
+def test_the_levels_of_a_condition_are_in_one_path(text: str, expected: bool) -> None:
+    categories = {*map(fold_category, split_categories(text))}
+    assert meets_condition(categories, "men > sale") == expected
+
+
+def test_magento_keeps_its_paths() -> None:
+    text = magento.split_categories("Root/Men/Watches,Root/Women/Sale")
+    assert split_categories(text) == split_categories("Men > Watches, Women > Sale")
+
+
+@given(
+    st.lists(
+        st.lists(st.sampled_from(["A", "B", "C", "d", "e\\, f"]), min_size=1, max_size=3),
+        max_size=4,
+    )
+)
+def test_a_product_keeps_its_categories_through_an_editor(paths: list[list[str]]) -> None:
+    categories = split_categories(", ".join(map(" > ".join, paths)))
+    assert split_categories(format_categories(categories)) == categories
+    assert drop_paths(categories) == split_categories(", ".join(map(", ".join, paths)))
+
+
+@pytest.mark.slow
+def test_search_agrees_and_lists_no_path_as_a_category(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger") as shop:
+            products = [
+                product(f"p{at}", text, categories=split_categories(text))
+                for at, text in enumerate(IS_MENS_SALE)
+            ]
+            await shop.call("catalog.BatchPutProducts", products=products)
+            await passing(10)
+            found = await shop.call("search.Search", categories=["Men > Sale"])
+            names = {hit.product.name for hit in found.hits}
+            assert {text: text in names for text in IS_MENS_SALE} == IS_MENS_SALE
+            assert not [each for each in found.categories if ">" in each.value]
+
+    run_virtually(run())
