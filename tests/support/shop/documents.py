@@ -116,6 +116,8 @@ class _Document:
         context = encode_context(ItemKey(self._key), reader_context(record))
         return Item(siblings(record), context)
 
+    read_to_remove = read
+
     async def change(self, changes: Sequence[Change], seen: Item | None) -> None:
         if changes:
             context = None if seen is None else seen.context
