@@ -35,6 +35,7 @@ from dynamo.model.effective_tables import (
 )
 from dynamo.model.keys import TABLE_ID_MAX
 from dynamo.model.placements import Placement, count_majority
+from dynamo.model.pr import check_given_pr
 from dynamo.model.restores import NO_RESTORES, Restores
 from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.system_tables import ITEMS_PREFIX, map_visible_names, shorten_name
@@ -206,6 +207,7 @@ class Schema(NamedTuple):
         derived = {"r": 1, "w": 1} if old.is_strong else {}
         options = _resolve_size(options, old)
         table = _build_table({**get_settings(old), **derived, **options}, holders, limits)
+        require_given_pr(table, options)
         if table == old:
             raise InvalidRequest(f"{name} already has these settings")
         tables = tuple(table if each.id == old.id else each for each in self.tables)
@@ -471,6 +473,14 @@ def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> Tabl
     if table.n > holders:
         raise InvalidRequest(f"N={table.n} is above the {holders} nodes that hold data; lower N")
     return table
+
+
+def require_given_pr(table: TableConfig, options: Options) -> None:
+    """Raise InvalidRequest if a command's options ask for a PR that the table cannot have."""
+    try:
+        check_given_pr(table, options)
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from error
 
 
 def _sorted(tables: Iterable[TableConfig]) -> tuple[TableConfig, ...]:

@@ -8,6 +8,8 @@ from dynamo_client.cli.output import DONE, NOT_FOUND, format_context
 from dynamo_client.item import Item
 from dynamo_client.strong import StrongItem
 
+PARTIAL_READ = "partial read: too few owners answered, so it may have missed acknowledged writes"
+
 
 class CommandResult(NamedTuple):
     """A command's exit status, JSON output and text output."""
@@ -71,5 +73,6 @@ def note_partial(result: CommandResult, *, is_partial: bool) -> CommandResult:
     """Say in a result that it rests on a read of fewer than R owners."""
     if not is_partial:
         return result
-    note = "partial read: too few owners answered, so it may have missed acknowledged writes"
-    return result._replace(json={**result.json, "partial": True}, notes=(*result.notes, note))
+    return result._replace(
+        json={**result.json, "partial": True}, notes=(*result.notes, PARTIAL_READ)
+    )

@@ -17,7 +17,7 @@ nodes:
 
 # Created at the first start; afterwards use `dynamo table`.
 tables:
-  cart: {n: 3, r: 2, w: 2, conflict_rule: siblings}
+  cart: {n: 3, r: 2, w: 2, conflict_rule: siblings, pr: 0}
   session: {n: 3, r: 2, w: 2, conflict_rule: lww}
   catalog: {n: 3, r: 1, w: 2, conflict_rule: lww}
   document: {n: 3, r: 2, w: 2, conflict_rule: crdt}

@@ -33,8 +33,8 @@ from dynamo.membership.reconfiguration.system_replication import (
 from dynamo.membership.topology import Topology, as_revision, with_schema
 from dynamo.messages.admin.commands import CreateTable, DropTable, TableCommand
 from dynamo.model.placements import count_in, count_owners
-from dynamo.model.pr import DEFAULT_PR, check_given_pr
-from dynamo.model.schema import Options, Schema
+from dynamo.model.pr import DEFAULT_PR
+from dynamo.model.schema import Options, Schema, require_given_pr
 from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_internal
 from dynamo.model.types import NodeId
 from dynamo.protocol import (
@@ -83,7 +83,6 @@ def plan_table_command(
             raise InvalidRequest("codec needs protocol 12; run `dynamo upgrade finalize` first")
         if is_internal(name):
             raise InvalidRequest("transactional tables always use msgpack; omit codec")
-    given = dict(options)
     if protocol < V_PARTIAL_READS:
         if options.get("pr") is not None:
             raise InvalidRequest("pr needs protocol 18; run `dynamo upgrade finalize` first")
@@ -99,8 +98,8 @@ def plan_table_command(
             raise InvalidRequest(
                 f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
             )
-    if "pr" in given:
-        _check_pr(schema.table(name), given)
+    if isinstance(command, CreateTable):
+        require_given_pr(schema.table(name), command.options)
     if isinstance(command, DropTable) and protocol >= V_SHADOWED_TABLES:
         schema = schema.with_shadowed(name)
     if topology.is_changing_ring and isinstance(command, CreateTable):
@@ -143,13 +142,6 @@ def _fits(options: Options, ring: Ring) -> bool:
     except InvalidRequest:
         return False
     return type(n := options.get("n")) is not int or n <= ring.holders
-
-
-def _check_pr(table: TableConfig, given: Options) -> None:
-    try:
-        check_given_pr(table, given)
-    except ConfigError as error:
-        raise InvalidRequest(str(error)) from error
 
 
 def _check_target(table: TableConfig, topology: Topology) -> None:

@@ -361,6 +361,7 @@ OPERATIONS: tuple[Bound, ...] = (
         (
             "dynamo.replica.range_reader:RANGE_ITEMS_MAX",
             "dynamo.replica.range_reader:RANGE_BYTES_MAX",
+            "dynamo.repair.handoff.hint_ranges:HINTS_PER_PAGE_MAX",
         ),
         "the response and its page end early; one record always fits",
         "",

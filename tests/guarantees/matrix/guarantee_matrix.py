@@ -7,13 +7,14 @@ import pytest
 from drivers.table_kinds import EVENTUAL_KINDS, KINDS, REGISTER_KINDS, TableKind
 from simulated_table import SimulatedTable, run_on_table
 
-GUARANTEES = [f"P{number}" for number in range(1, 11)]
+GUARANTEES = [f"P{number}" for number in range(1, 12)]
 
 Cell = tuple[str, type[TableKind]]
 Scenario = Callable[[SimulatedTable], Awaitable[None]]
 
 NOT_APPLICABLE: dict[Cell, str] = {
     **{("P2", kind): "needs a majority of owners" for kind in REGISTER_KINDS},
+    **{("P11", kind): "needs a majority of owners" for kind in REGISTER_KINDS},
     **{("P4", kind): "orders its writes" for kind in REGISTER_KINDS},
     **{("P7", kind): "merges concurrent writes" for kind in EVENTUAL_KINDS},
 }

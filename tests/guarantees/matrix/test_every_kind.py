@@ -72,6 +72,18 @@ async def test_any_w_nodes_take_a_write(table: SimulatedTable) -> None:
     await table.expect(lambda: {len(table.list_holders(key)) for key in KEYS}, {3})
 
 
+@cells("P11", EVENTUAL_KINDS, nodes=5, sloppy=True)
+async def test_one_owner_and_a_fallback_node_serve_a_read(table: SimulatedTable) -> None:
+    await table.simulation.passing(SHAPE.timing.reconnect_delay_ms_max)  # Since the nodes started.
+    for key in KEYS:
+        await table.client.put(key, key)
+    await table.expect(lambda: {len(table.list_holders(key)) for key in KEYS}, {3})
+    await table.kill("n1", "n2")
+    assert any({"n1", "n2"} < {*table.list_holders(key)} for key in KEYS), "no item lost two owners"
+    for key in KEYS:
+        assert await table.client.get(key) == [key]
+
+
 async def change_items(table: SimulatedTable) -> list[str]:
     """Of KEYS[:6], replace two and delete two; add the other keys. Return the values."""
     for key in KEYS[:2]:

@@ -19,7 +19,7 @@ SUBJECTS = {
     "chaos": "chaos drill",
     "cli": "cli_ cli.py command_lines terminal sigpipe entrypoints",
     "client": "client field_types value_types model_evolution export_rows django",
-    "coordination": "quorum_read known_outcomes write_availability scenarios kernel batch hot_key",
+    "coordination": "quorum_read known_outcomes _availability scenarios kernel batch hot_key",
     "dynamodb": "ddb",
     "embedded": "embedded sharing_with_a_release",
     "expiry": "expiry expiries expired_doc expired_item expired_value ttl touch permanent_deletes",

@@ -38,7 +38,7 @@ from dynamo_client.cli.output import (
     parse_context,
 )
 from dynamo_client.cli.parameters import Blind, Strict, TableName
-from dynamo_client.cli.result import CommandResult, describe_expiry
+from dynamo_client.cli.result import PARTIAL_READ, CommandResult, describe_expiry
 from dynamo_client.cli.runner import exit_on_error, run
 from dynamo_client.cli.usage import NumericArgumentsCommand
 from dynamo_client.database import Database
@@ -135,6 +135,8 @@ async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> C
             if not isinstance(item, DynamoError):
                 report |= item
                 lines += [f"{key}: {format_value(value)}" for value in report["values"]]
+                if item.get("partial"):
+                    notes.append(f"{key}: {PARTIAL_READ}")
                 if not item["found"]:
                     notes.append(f"{key!r} is not in {table}")
                     status = max(status, NOT_FOUND)
@@ -211,7 +213,8 @@ def _open_table(db: Database, table: str, strict: bool) -> Table | StrongTable:
 def _item_json(item: Item | StrongItem) -> dict[str, Any]:
     report = {"found": item.found, "values": item.values, **describe_expiry(item)}
     if isinstance(item, Item):
-        return report | {"context": format_context(item.context)}
+        report["context"] = format_context(item.context)
+        return report | {"partial": True} if item.partial else report
     return report | {"version": item.version}
 
 

@@ -24,6 +24,7 @@ from dynamo.testing.faults.regions import RegionFaults
 from dynamo.testing.faults.scheduler import KINDS
 from scenarios.availability_simulation.calls import KINDS as CALL_KINDS
 from scenarios.availability_simulation.faults import DURATIONS_MS
+from scenarios.availability_simulation.outages import FAULTS
 from scenarios.availability_simulation.wear import WEARS
 from scenarios.request_simulation.callers import API, CLIENT, SERVED, STORE
 from scenarios.request_simulation.history import Outcome
@@ -62,6 +63,8 @@ REQUIRED = (
     *(f"operator: force, the change {each}" for each in ("continues", "is cancelled")),
     *("nodes: scans for differences", "prescribed commands: replace"),
     *(f"available calls: {kind}" for kind in CALL_KINDS),
+    *(f"outages: {state} nodes" for state in FAULTS),
+    *(f"calls in outages: {owners} owners" for owners in range(3)),
     *(f"faults in a row: {kind}" for kind in DURATIONS_MS),
     *(f"wear: {wear}" for wear in (*WEARS, "empty_budgets")),
     *map(str, PATHS),

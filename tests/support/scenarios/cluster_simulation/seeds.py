@@ -31,6 +31,7 @@ from dynamo.testing.runner.swarm import (
     describe_config,
     draw_config,
 )
+from scenarios.availability_simulation import outages
 from scenarios.availability_simulation import scenario as availability
 from scenarios.cluster_simulation.exercised import observe_nodes
 from scenarios.operator_simulation.scenario import OperatorScenario, draw_shape
@@ -87,6 +88,8 @@ class Setup(NamedTuple):
             text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
         elif self.family is Family.OPERATORS:
             text = f"{cluster.nodes} nodes; {', '.join(table.name for table in cluster.tables)}"
+        elif self.family is Family.AVAILABILITY and outages.is_outage_seed(self.seed):
+            text = outages.draw_outage_plan(self.seed).describe()
         elif self.family is Family.AVAILABILITY:
             text = availability.draw_plan(self.seed).describe()
         else:
@@ -193,6 +196,8 @@ def _run_requests(
         scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
     elif setup.family is Family.OPERATORS:
         scenario = OperatorScenario(setup.seed, trace)
+    elif setup.family is Family.AVAILABILITY and outages.is_outage_seed(setup.seed):
+        scenario = outages.OutageScenario(setup.seed, trace)
     elif setup.family is Family.AVAILABILITY:
         scenario = availability.AvailabilityScenario(setup.seed, trace)
     else:

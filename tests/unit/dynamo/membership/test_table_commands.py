@@ -54,6 +54,19 @@ def test_a_codec_waits_for_the_upgrade_to_be_finalized() -> None:
     assert Topology.decoded(created.encoded()).schema.table("text").codec == "json"
 
 
+@pytest.mark.parametrize(("protocol", "default"), [(17, None), (18, 1)])
+def test_a_table_has_a_pr_only_once_the_upgrade_is_finalized(protocol, default) -> None:
+    def create(options):
+        command = parse_command("create table", ("text", options))
+        planned = plan_table_command(command, build_topology(), Limits(), protocol=protocol)
+        return Topology.decoded(planned.encoded()).schema.table("text")
+
+    assert create({}).pr == default
+    assert create({"pr": None}).pr is None
+    with pytest.raises(InvalidRequest, match="sloppy quorums" if default else "upgrade finalize"):
+        create({"pr": 0, "sloppy": False})
+
+
 @pytest.mark.parametrize("name", ["orders", "o" * 60])
 def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
     topology = build_topology()

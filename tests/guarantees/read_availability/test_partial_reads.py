@@ -1,0 +1,248 @@
+"""P11: with few owners, PR decides which reads succeed, and no other promise changes."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import contextmanager
+from itertools import product
+
+import pytest
+from scenarios.call_results import drain
+from simulator.simulated_loop import CLIENT, Simulation
+
+from dynamo.config import TableConfig, Timing
+from dynamo.ring import partition_of, token_of
+from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo_client import QuorumNotReached, ReadCache, Unavailable, WritesFailed, connect
+
+pytestmark = pytest.mark.slow
+
+KEY = "alice"
+TABLES = (
+    TableConfig("cart", 1, conflict_rule="siblings", pr=0),
+    TableConfig("session", 2, conflict_rule="lww", pr=1),
+    TableConfig("page", 3, conflict_rule="crdt", pr=0),
+    TableConfig("stored", 4, conflict_rule="siblings"),
+    TableConfig("cache", 5, conflict_rule="lww", pr=0),
+)
+SHAPE = ScenarioConfig(nodes=5, spares=0, tracks=0, partitions=8, tables=TABLES, timing=Timing())
+REDIAL_MS = Timing().reconnect_delay_ms_max + 500
+
+
+class Outage:
+    """A client, and the nodes in their order for KEY in one table."""
+
+    def __init__(self, simulation, db, name):
+        self.simulation, self.db, self.table = simulation, db, db.table(name)
+        self.cluster = simulation.cluster
+        partition = partition_of(token_of(db.view().table(name).id, KEY.encode()), SHAPE.partitions)
+        self.owners = [*self.cluster.ring.preference_list(partition, 3)]
+        self.others = [node for node in self.cluster.machines if node not in self.owners]
+
+    @contextmanager
+    def hiding(self, nodes):
+        """Cut these nodes off from the client and from the other nodes."""
+        network = self.cluster.network
+        rest = [CLIENT, *(node for node in self.cluster.machines if node not in nodes)]
+        for pair in product(nodes, rest):
+            network.route(*pair).blocked += 1
+            for connection in network.between(*pair):
+                connection.break_("partitioned", (0.0, 0.0))
+        yield
+        for pair in product(nodes, rest):
+            network.route(*pair).blocked -= 1
+
+    async def settle(self):
+        await self.simulation.passing(2 * REDIAL_MS)
+
+    def count_partial_reads(self):
+        machines = self.cluster.machines.values()
+        return sum(each.process.kernel.state.metrics.partial_reads for each in machines)
+
+
+def in_outage(name: str):
+    def build_test(scenario: Callable[[Outage], Awaitable[None]]):
+        async def run(simulation, _):
+            async with connect(*[node.seed for node in simulation.cluster.config.nodes]) as db:
+                await simulation.passing(REDIAL_MS)
+                await scenario(Outage(simulation, db, name))
+
+        return lambda: Simulation(0, SHAPE).run(run)
+
+    return build_test
+
+
+@in_outage("stored")
+async def test_a_table_without_pr_needs_r_owners_until_a_call_or_a_command_says_otherwise(it):
+    await it.table.put(KEY, "tea", w=3, ttl="1h")
+    with it.hiding(it.owners[1:]):
+        for call in (it.table.get, it.table.delete, lambda key: it.table.touch(key, ttl="1h")):
+            with pytest.raises(QuorumNotReached, match="`pr`"):
+                await call(KEY)
+        with pytest.raises(QuorumNotReached, match="`pr`"):
+            await drain(it.table.query(KEY))
+        assert it.count_partial_reads() == 0
+        assert (await it.table.get(KEY, pr=1)).partial
+        assert it.count_partial_reads() == 1
+        await it.db.alter_table("stored", pr=1)
+        assert (await it.table.get(KEY)).value == "tea"
+
+
+@in_outage("cart")
+async def test_reads_that_promise_more_still_need_their_owners(it):
+    await it.table.put(KEY, "tea", w=3)
+
+    async def replace_in_bulk():
+        async with it.table.batch_writer(timeout_ms=500) as writer:
+            await writer.put(KEY, "mug")
+
+    with it.hiding(it.owners[1:]):
+        assert (await it.table.get(KEY)).value == "tea"
+        for call in (
+            lambda: it.table.get(KEY, r=2),
+            lambda: it.table.get(KEY, pr=2),
+            lambda: it.table.get(KEY, blocking_repair=True),
+            lambda: it.db.table("cart", strict=True).get(KEY),
+            lambda: drain(it.db.table("cart", strict=True).query(KEY)),
+            lambda: it.db.table("cart", strict=True).touch(KEY, ttl="1h"),
+            lambda: drain(it.db.session().table("cart").query(KEY)),
+            lambda: drain(it.table.scan()),
+            replace_in_bulk,
+        ):
+            with pytest.raises((QuorumNotReached, WritesFailed)):
+                await call()
+
+
+@in_outage("cart")
+async def test_a_session_takes_a_partial_result_only_if_it_has_the_sessions_writes(it):
+    mine = it.db.session().table("cart")
+    await mine.put(KEY, "tea", w=3)
+    with it.hiding(it.owners[1:]):
+        assert (await mine.get(KEY)).value == "tea"
+    with it.hiding(it.owners):
+        assert not await it.table.get(KEY)
+        with pytest.raises(QuorumNotReached):
+            await mine.get(KEY)
+
+
+@in_outage("cart")
+async def test_a_result_from_hints_is_partial_and_is_not_cached(it):
+    cached = it.db.table("cart", cache=ReadCache("1h"))
+    await it.table.put(KEY, "tea", w=3)
+    with it.hiding(it.owners):
+        assert (await it.table.update(KEY, lambda _: "mug")).partial
+        for item in (await cached.get(KEY), *await cached.batch_get([KEY])):
+            assert (item.values, item.partial) == (["mug"], True)
+    await it.settle()
+    item = await cached.get(KEY)
+    assert (sorted(item.values), item.partial) == (["mug", "tea"], False)
+
+
+@in_outage("cart")
+async def test_an_owner_without_the_value_waits_for_a_slow_one_that_has_it(it):
+    first, slow, gone = it.owners
+    with it.hiding([first]):
+        await it.db.table("cart", strict=True).put(KEY, "tea")
+        for node in (first, CLIENT):
+            it.cluster.network.route(slow, node).delay_ms = 300
+        it.cluster.machines[gone].kill()
+    await it.simulation.until(
+        lambda: slow in it.cluster.machines[first].process.kernel.state.peers.up
+    )
+    async with connect(it.cluster.config.node(first).seed, reads="server", timeout_ms=5000) as db:
+        assert (await db.table("cart").get(KEY)).value == "tea"
+
+
+@in_outage("cart")
+async def test_a_query_pages_through_the_hints(it):
+    names = [f"{number:02}".encode() for number in range(40)]
+    with it.hiding(it.owners):
+        for name in names:
+            await it.table.put(KEY, 1, sort_key=name)
+        await it.table.delete(KEY, sort_key=names.pop(7))
+        for reverse in (False, True):
+            entries = await drain(it.table.query(KEY, reverse=reverse))
+            assert [each.sort_key for each in entries] == sorted(names, reverse=reverse)
+            assert all(each.partial for each in entries)
+
+
+@in_outage("cart")
+async def test_a_delete_spares_the_sibling_that_it_did_not_see(it):
+    await it.table.put(KEY, "seen", w=3)
+    with it.hiding(it.owners[:1]):
+        await it.db.table("cart", strict=True).put(KEY, "unseen")
+        with it.hiding(it.owners[1:]):
+            with pytest.raises(Unavailable):  # Success would mean that nothing is left.
+                await it.table.delete(KEY)
+            with pytest.raises(Unavailable):
+                await it.table.put(KEY, "later", ttl="keep")
+    with it.hiding(it.owners[1:]):
+        await it.settle()
+        await it.table.delete(KEY)
+    await it.settle()
+    assert (await it.table.get(KEY, r=3)).values == ["unseen"]
+
+
+@in_outage("page")
+async def test_a_removal_needs_an_owner(it):
+    tags = it.table.set(KEY)
+    await it.table.set(KEY, w=3).add("red")
+    with it.hiding(it.owners):
+        assert await tags.get() == set()
+        with pytest.raises(Unavailable):
+            await tags.remove("red")
+        with pytest.raises(Unavailable):
+            async with tags.atomic() as block:
+                await block.remove("red")
+
+
+@in_outage("cache")
+async def test_under_lww_a_delete_needs_no_owner_but_an_update_does(it):
+    await it.table.put(KEY, "signed in", w=3)
+    with it.hiding(it.owners):
+        await it.simulation.passing(10)
+        with pytest.raises(Unavailable):
+            await it.table.update(KEY, lambda _: "would replace the unseen value")
+        await it.table.delete(KEY)
+    await it.settle()
+    assert not await it.table.get(KEY, r=3)
+
+
+@in_outage("session")
+async def test_a_touch_at_one_owner_is_on_w_disks_and_keeps_the_value_alive(it):
+    await it.table.put(KEY, "signed in", w=3, ttl=5)
+    with it.hiding(it.owners[1:]):
+        assert (await it.table.get_and_touch(KEY, ttl="1h")).partial
+        hints = [it.cluster.machines[node].process.kernel.hints.count() for node in it.others]
+        assert sum(hints) >= 1
+        await it.simulation.passing(10_000)
+    with it.hiding(it.owners[:1]):
+        await it.settle()
+        assert (await it.table.get(KEY, r=2)).value == "signed in"
+
+
+@in_outage("session")
+async def test_a_touch_does_not_undo_the_delete_that_it_missed(it):
+    await it.table.put(KEY, "signed in", w=3, ttl="1m")
+    with it.hiding(it.owners[:1]):
+        await it.db.table("session", strict=True).delete(KEY)
+    with it.hiding(it.owners[1:]):
+        await it.settle()
+        assert await it.table.get_and_touch(KEY, ttl="1h")
+    await it.settle()
+    assert not await it.table.get(KEY, r=3)
+
+
+@in_outage("cart")
+async def test_nodes_that_have_just_met_wait_for_the_owners_to_dial_them(it):
+    await it.table.put(KEY, "tea", w=3)
+    with it.hiding(it.owners):
+        for node in it.others:
+            it.cluster.machines[node].kill()
+            it.cluster.machines[node].start()
+        kernels = [it.cluster.machines[node].process for node in it.others]
+        await it.simulation.until(
+            lambda: all(at.kernel and at.kernel.state.peers.up for at in kernels)
+        )
+        with pytest.raises(Unavailable):
+            await it.table.get(KEY)
+        await it.settle()
+        assert (await it.table.get(KEY)).partial
