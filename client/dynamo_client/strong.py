@@ -640,7 +640,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         deadline_ms = operations.deadline_ms(self._timeout_ms if timeout_ms is None else timeout_ms)
         items, size = set[tuple[bytes, bytes]](), 0
         batch = [*map(_as_write, writes)]
-        errors = find_ttl_errors([write.ttl for write in batch])
+        errors = find_ttl_errors(batch)
         for key, value, if_version, sort_key, ttl in omit_failed(batch, errors):
             place = operations.place(self._id, key, sort_key)
             payload = encode_value(self.codec, value)

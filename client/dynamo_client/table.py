@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Generic, Never, TypeAlias, Unpack
 
 from typing_extensions import TypeVar
@@ -114,7 +114,6 @@ class Table(Memoizing, Generic[V, Current]):
             self._handle = self._handle._replace(codec=READ_ONLY)
             self._decode = partial(plain_value, codec)
         self._raw_handle = self._handle._replace(codec=RAW)
-        self._delete_handle = self._for_delete(self._raw_handle)
         is_plain = cached is None and merge is None and not documents
         self._get_blocking: Callable[..., Item[V] | None] | None = None
         """Set if `get` adds nothing to a direct read, which then needs no coroutine."""
@@ -687,7 +686,7 @@ class Table(Memoizing, Generic[V, Current]):
             write if isinstance(write, Write) else _as_write(write)
             for write in as_list("writes", writes)
         ]
-        errors = find_ttl_errors([write.ttl for write in batch])
+        errors = find_ttl_errors(batch)
         valid = omit_failed(batch, errors)
         return insert_errors(
             await self._write_batch(valid, w, self._time_limit(timeout_ms)), errors
@@ -819,6 +818,10 @@ class Table(Memoizing, Generic[V, Current]):
         table = self._operations.place(handle.table, b"-", b"").table
         is_strict = handle.strict or handle.blocking_repair is not False
         return handle._replace(pr=parse_pr(table, r, pr, is_strict=is_strict))
+
+    @cached_property
+    def _delete_handle(self) -> TableHandle:
+        return self._for_delete(self._raw_handle)
 
     def _for_delete(self, handle: TableHandle) -> TableHandle:
         """Except under `lww`, a delete removes only what it has read from an owner or a hint."""

@@ -7,6 +7,7 @@ are never written concurrently, so the last one wins.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from itertools import islice
 
 from dynamo.errors import InvalidRequest
@@ -19,6 +20,7 @@ from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import CODECS, MSGPACK, RAW, decode_value, encode_value
 from dynamo_client.database import Database
+from dynamo_client.table import Table
 from dynamo_client.table_kinds import find_model
 from dynamo_client.transfer.dynamodb_reader import DynamoDBReader
 from dynamo_client.transfer.import_report import ImportReport
@@ -139,13 +141,14 @@ class TableWriter:
 
     async def write(self, rows: list[Row]) -> None:
         live = map(self._encode, self.drop_expired(rows))
-        await write_each(
-            live, self._write_strong if self._config.is_strong else self._write_siblings
-        )
-
-    async def _write_siblings(self, row: Row) -> None:
+        if self._config.is_strong:
+            await write_each(live, self._write_strong)
+            return
         table = self._db.table(self._config.name, RAW)
         r = self._db.view().table(table.name).r  # An explicit R rules out a partial read.
+        await write_each(live, partial(self._write_siblings, table, r))
+
+    async def _write_siblings(self, table: Table[bytes], r: int, row: Row) -> None:
         found = await table.get(row.key, sort_key=row.sort_key, r=r, timeout_ms=TRANSFER_TIMEOUT_MS)
         if _is_unchanged(row, found.values):
             self._report.unchanged += 1

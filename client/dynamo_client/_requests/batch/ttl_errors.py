@@ -6,6 +6,8 @@ Any other invalid argument is a mistake in the program, and fails the whole call
 
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
+from operator import attrgetter
+from types import NoneType
 from typing import TypeVar
 
 from dynamo.errors import DynamoError, InvalidRequest
@@ -15,9 +17,12 @@ from dynamo_client._requests.ttl import parse_ttl_ms
 T = TypeVar("T")
 
 
-def find_ttl_errors(ttls: Iterable[object]) -> dict[int, InvalidRequest]:
+def find_ttl_errors(writes: Iterable[object]) -> dict[int, InvalidRequest]:
     """Return the errors by position, in ascending order."""
-    errors = {}
+    ttls = [*map(attrgetter("ttl"), writes)]
+    errors: dict[int, InvalidRequest] = {}
+    if {*map(type, ttls)} == {NoneType}:  # the usual case needs no loop
+        return errors
     for position, ttl in enumerate(ttls):
         if ttl is not None and (isinstance(ttl, timedelta) or is_number(ttl)):
             try:
