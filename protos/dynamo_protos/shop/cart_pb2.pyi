@@ -26,6 +26,7 @@ class GetCartRequest(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     REQUIRE_QUORUM_FIELD_NUMBER: _builtins.int
     ALLOW_MISSING_REPLICA_FIELD_NUMBER: _builtins.int
+    REQUIRE_REPLICA_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     """Chosen by the caller."""
     require_quorum: _builtins.bool
@@ -34,16 +35,19 @@ class GetCartRequest(_message.Message):
     """With require_quorum, a cart that the quorum has never seen is UNAVAILABLE while a replica is
     missing, which may have its lines. This returns it as empty instead.
     """
+    require_replica: _builtins.bool
+    """Fail if no replica of the cart is reachable, instead of returning it as empty and incomplete."""
     def __init__(
         self,
         *,
         cart_id: _builtins.str = ...,
         require_quorum: _builtins.bool = ...,
         allow_missing_replica: _builtins.bool = ...,
+        require_replica: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "require_quorum", b"require_quorum"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "require_quorum", b"require_quorum", "require_replica", b"require_replica"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -302,9 +306,12 @@ class Cart(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
     CONTEXT_FIELD_NUMBER: _builtins.int
+    MAY_BE_INCOMPLETE_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     context: _builtins.bytes
     """Opaque identifier of this content, for ClearObserved."""
+    may_be_incomplete: _builtins.bool
+    """Too few of the cart's owners answered, so it may lack changes. It has them once they are back."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
         """One line per product, sorted by product id."""
@@ -315,10 +322,11 @@ class Cart(_message.Message):
         cart_id: _builtins.str = ...,
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         context: _builtins.bytes = ...,
+        may_be_incomplete: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "lines", b"lines"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "lines", b"lines", "may_be_incomplete", b"may_be_incomplete"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,6 +20,8 @@ RETIRED = "shop_retired"
 """Former guest cookies whose carts may have lines on a replica that was missing."""
 SIGNED_OUT = "shop_signed_out"
 """The ids of sessions whose revocation is not confirmed. An id alone cannot be used to log in."""
+SHOWN_CART = "shop_shown_cart"
+"""A hash of the cart's lines as the caller last saw them, if they may have been incomplete."""
 CSRF_HEADER, CSRF_FIELD = "x-csrf-token", "csrf_token"
 SIGNATURE_FIELD = "csrf_signature"
 LIFETIME_S = 30 * 24 * 3600

@@ -20,6 +20,7 @@ from dynamo_client import (
 )
 from dynamo_shop.domain.errors import CannotServe
 from dynamo_shop.store.isolation import Isolation, lacks_quorum
+from dynamo_shop.store.owner_reads import require_owners
 from dynamo_shop.store.placement import choose_regions, place_globally, place_locally
 from dynamo_shop.util.concurrency import await_both
 
@@ -88,7 +89,7 @@ class Tables:
     def table(self, name: str) -> Table:
         """Return an eventually consistent table."""
         assert self._database is not None, f"no service declares the table {name}"
-        table = self._database.table(name)
+        table = _open_eventual(self._database, name)
         if name in self._spanning:
             return self.isolation.guard(table)
         return self.isolation.guard_quorum(table, self._settings.get(name, {}).get("r"))
@@ -207,7 +208,8 @@ class Tables:
             return True
         assert self._database is not None, "there is a table"
         name = max(needed, key=lambda each: (self._is_strong(each), self._settings[each]["r"]))
-        table = self._database.strong(name) if self._is_strong(name) else self._database.table(name)
+        database = self._database
+        table = database.strong(name) if self._is_strong(name) else _open_eventual(database, name)
         try:
             await table.get(PROBE_KEY, timeout_ms=timeout_ms)
         except DynamoError as error:
@@ -257,9 +259,13 @@ async def open_tables(
     tables = Tables(database, {name: settings[name] for name in required}, keys_table, isolation)
     for name, spec in required.items():
         if not (spec.is_global or spec.prefixes) and settings[name]["r"] > 1:
-            tables.isolation.silence.table = database.table(name)
+            tables.isolation.silence.table = _open_eventual(database, name)
             break
     return tables
+
+
+def _open_eventual(database: Database, name: str) -> Table:
+    return require_owners(database.table(name), lambda: database.view().by_name.get(name))
 
 
 def _spans_regions(settings: Mapping[str, Any]) -> bool:

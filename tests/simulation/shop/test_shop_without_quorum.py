@@ -6,9 +6,9 @@ from functools import partial
 
 import httpx
 import pytest
-from shop.gateway import PASSWORD
+from shop.gateway import ADDRESS, CARD, PASSWORD
 from shop.pages import Shopper, draw_png, enter_quantities
-from shop.regions import SHAPE, shop_on
+from shop.regions import SHAPE, open_all_tables, shop_on
 from simulator.simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import TableConfig
@@ -17,7 +17,7 @@ from dynamo.model.types import TableId
 from dynamo.ring.hashing import list_partitions
 from dynamo.testing.faults.regions import RegionFaults
 from dynamo_bench.shop.zones.cart_faults import PRODUCTS, check_carts
-from dynamo_client import connect
+from dynamo_client import Unavailable, connect
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.crypto.access_tokens import LIFETIME_S
 from dynamo_shop.domain.errors import PeerFailed
@@ -38,6 +38,7 @@ THREE_NODES = SHAPE._replace(
 )
 """With the default timeouts, so that a silent connection stays open as long as a real one."""
 CLOSED = "Accounts, orders and checkout are unavailable"
+INCOMPLETE = "Your cart may be incomplete"
 
 
 def run_two_shops(directory, scenario, split_side=None, nodes=3):
@@ -427,6 +428,91 @@ def test_every_product_can_be_browsed_beside_a_node_that_owns_only_some(tmp_path
                 await ann.add_to_cart(id)
             assert "$53.94" in ann.page.text
             await bob.open("/product/item0")
-            assert CLOSED in (await bob.submit("/cart", 503)).text
+            assert INCOMPLETE in (await bob.submit("/cart")).text
+        await simulation.passing(20_000)
+        assert await read_cart(bob.client) == {"item0": 1}
 
     run_two_shops(tmp_path, scenario, nodes=4)
+
+
+@asynccontextmanager
+async def three_nodes_silent(simulation):
+    """Yield once the outage is known."""
+    nodes = list(simulation.cluster.machines)
+    pairs = [(a, b) for a in nodes[2:] for b in (*nodes[:2], "c-minority", "c-majority")]
+    heal = RegionFaults(simulation.cluster)._silence([*pairs, *((b, a) for a, b in pairs)])
+    await simulation.passing(10_000)
+    yield
+    heal()
+    await simulation.passing(20_000)
+
+
+async def select_keys(simulation, shop, table_name, keys, running_owners):
+    """Return the keys that have this many owners among the first two nodes."""
+    db, running = shop.tables._database, set(list(simulation.cluster.machines)[:2])
+    table, ring = (await db.tables())[table_name], db.ring()
+    partitions = list_partitions(table["id"], [key.encode() for key in keys], ring.partitions)
+    return [
+        key
+        for key, at in zip(keys, partitions, strict=True)
+        if len(running.intersection(ring.preference_list(at, table["n"]))) == running_owners
+    ]
+
+
+def test_two_of_five_nodes_take_every_addition_and_no_unseen_line_is_bought(tmp_path):
+    async def scenario(simulation, shop, other):
+        await shop.tables._database.alter_table(CARTS.name, pr=2)  # like a table of release 0.9.0
+        secrets = {_name_guest(str(number)): str(number) for number in range(100)}
+        guests = []
+        for owners in (0, 1, 2):
+            id, *_ = await select_keys(simulation, shop, CARTS.name, list(secrets), owners)
+            guests.append(shop.guest())
+            guests[-1].cookies.set(GUEST, secrets[id], guests[-1].base_url.host)
+            await guests[-1].ok("POST", "/api/cart/items", product_id="hat", quantity=1)
+        ownerless = guests[0]
+        async with three_nodes_silent(simulation):
+            assert (await ownerless.delete("/api/cart/items/hat")).status_code == 503
+            carts = []
+            for guest in guests:
+                started_ms = simulation.world.now
+                carts.append(
+                    await guest.ok("POST", "/api/cart/items", product_id="mug", quantity=1)
+                )
+                assert simulation.world.now - started_ms < 1000
+            assert [len(cart["lines"]) for cart in carts] == [1, 2, 2]
+            assert [cart["may_be_incomplete"] for cart in carts[:2]] == [True, True]
+        login = await ownerless.ok("POST", "/api/auth/guest", email="ann@example.com")
+        ownerless.headers["x-csrf-token"] = login["csrf_token"]
+        card = await ownerless.ok("POST", "/api/me/card-tokens", **CARD)
+        order = {"address": ADDRESS, "card_token": card["card_token"]}
+        refusal = await ownerless.post(
+            "/api/checkout", json=order, headers={"idempotency-key": "k"}
+        )
+        assert refusal.json()["error"]["reason"] == "PRICE_CHANGED"
+        assert [await read_cart(guest) for guest in guests] == 3 * [{"hat": 1, "mug": 1}]
+        assert (await ownerless.ok("POST", "/api/checkout", "k", **order))["state"] == "confirmed"
+
+    run_two_shops(tmp_path, scenario, nodes=5)
+
+
+def test_other_tables_need_r_owners_although_their_pr_is_1(tmp_path):
+    async def scenario(simulation, shop, other):
+        db, keys = shop.tables._database, [f"key{number}" for number in range(50)]
+        lone = {
+            name: (await select_keys(simulation, shop, name, keys, 1))[0]
+            for name, table in (await db.tables()).items()
+            if name.startswith("shop_") and table.get("pr") == 1 and table["r"] > 1
+        }
+        assert {"shop_session", "shop_session_era", "shop_alarm", "shop_fraud"} <= lone.keys()
+        tables = await open_all_tables(db)  # without a health probe, which could refuse the reads
+        async with three_nodes_silent(simulation):
+            for name, key in lone.items():
+                assert (await db.table(name).get(key)).partial
+                table = tables.table(name)
+                with pytest.raises(Unavailable):
+                    await table.get(key, timeout_ms=500)
+                with pytest.raises(Unavailable):
+                    await anext(aiter(table.query(key, timeout_ms=500)), None)
+                assert isinstance((await table.batch_get([key], timeout_ms=500))[0], Unavailable)
+
+    run_two_shops(tmp_path, scenario, nodes=5)

@@ -51,6 +51,12 @@ class MemoryDocuments:
         """Every change applied on this side."""
         self._side, self._dots = next(_SIDES), 0
 
+    async def get(
+        self, key: str, *, r: int | None = None, pr: int | None = None, timeout_ms: float
+    ) -> Item:
+        (item,) = await self.batch_get([key], timeout_ms=timeout_ms)
+        return item
+
     def map(self, key: str | bytes, *, r: int = 2, w: int = 2, timeout_ms: float) -> Map:
         self.timeouts.append(timeout_ms)
         return Map(_Document(self, key.encode() if isinstance(key, str) else key))

@@ -140,6 +140,7 @@ class Line:
 @strawberry.type
 class Cart:
     lines: list[Line]
+    may_be_incomplete: bool
 
 
 @strawberry.type

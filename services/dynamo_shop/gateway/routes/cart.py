@@ -1,14 +1,15 @@
 """The caller's cart. A guest's is identified by a cookie and merged into the user's after login."""
 
 import asyncio
+import hashlib
 from functools import partial
 
 from google.protobuf.message import Message
 
 from dynamo_protos.shop import cart_pb2
 from dynamo_shop.domain.errors import PeerFailed
-from dynamo_shop.gateway.cookies import GUEST
-from dynamo_shop.gateway.errors import invalid
+from dynamo_shop.gateway.cookies import GUEST, SHOWN_CART
+from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import ADDITION_ID, CART_ID, REQUEST_ID, Route
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.runtime.failures import after_first_write
@@ -26,8 +27,28 @@ async def require_product(visit: Visit, product_id: str) -> None:
             raise invalid({"product_id": "product_id is not in the catalog"}) from None
 
 
+async def require_shown_lines(visit: Visit) -> None:
+    """Raise HttpError if the caller last saw an incomplete cart, and the whole one differs."""
+    if shown := visit.cookies.get(SHOWN_CART):
+        cart = await visit.call("cart.GetCart", cart_id=visit.cart_id, require_quorum=True)
+        if cart.lines and _hash_lines(cart) != shown:  # a retry finds the cart empty
+            message = "the cart differs from the incomplete one that you saw; read it again"
+            raise HttpError(409, "PRICE_CHANGED", message)
+        visit.cookies.set(SHOWN_CART, "")
+
+
+def _remember_shown(visit: Visit, cart: cart_pb2.Cart) -> cart_pb2.Cart:
+    visit.cookies.set(SHOWN_CART, _hash_lines(cart) if cart.may_be_incomplete else "")
+    return cart
+
+
+def _hash_lines(cart: cart_pb2.Cart) -> str:
+    lines = [(line.product_id, line.quantity) for line in cart.lines]
+    return hashlib.sha256(ascii(lines).encode()).hexdigest()[:32]
+
+
 async def _get_cart(visit: Visit, request: cart_pb2.GetCartRequest) -> cart_pb2.Cart:
-    return await visit.read_cart()
+    return _remember_shown(visit, await visit.read_cart())
 
 
 async def _add_item(visit: Visit, request: cart_pb2.AddItemRequest) -> cart_pb2.Cart:
@@ -67,8 +88,7 @@ async def _replace_line(
 async def _change(visit: Visit, rpc: str, request: Message) -> cart_pb2.Cart:
     if visit.cookies.get(GUEST):
         visit.cookies.renew(GUEST)  # as the change renews the cart
-    cart: cart_pb2.Cart = await visit.call(rpc, request)
-    return cart
+    return _remember_shown(visit, await visit.call(rpc, request))
 
 
 GET_CART = _CartRoute(

@@ -8,7 +8,7 @@ from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.places import parse_country
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.route import CART_ID, IDEMPOTENCY_KEY, USER_ID, Route
-from dynamo_shop.gateway.routes.cart import require_product
+from dynamo_shop.gateway.routes.cart import require_product, require_shown_lines
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.util.concurrency import await_both
 
@@ -104,6 +104,8 @@ async def _send_order(
             user, cards = await reading
         else:
             (user, cards), _ = await await_both(reading, visit.merge_carts())
+            if not (request.HasField("expected_total") or request.challenge_answer):
+                await require_shown_lines(visit)
     else:
         cards = await describing
     assert user is not None

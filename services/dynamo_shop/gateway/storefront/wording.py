@@ -72,7 +72,7 @@ REASONS = {
     "PROMOTION_EXHAUSTED": "This promotion has been used up.",
     "QUORUM_NOT_REACHED": (
         "Accounts, orders and checkout are unavailable at the moment. "
-        "You can still browse, and usually fill your cart."
+        "You can still browse and fill your cart."
     ),
     "QUOTE_EXPIRED": "These prices were quoted too long ago. Check the total again.",
     "RATE_MISSING": _NO_RATE,

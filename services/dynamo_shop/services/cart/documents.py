@@ -9,7 +9,8 @@ stale replica can accept it and concurrent changes cannot undo each other.
 Compaction replaces the observed parts with their merge. It adds no information, so it may fail, run
 twice or race with a change.
 
-Without a quorum, reads and writes use one replica. Adding a part twice changes nothing.
+Reads pass `pr=0`, so any R nodes answer them, as any W nodes accept a write. With fewer nodes, both
+use one. An incomplete read harms no addition, because adding a part twice changes nothing.
 """
 
 import asyncio
@@ -62,6 +63,8 @@ class CartDraft(NamedTuple):
     """Whether the cart already contained all or part of a change."""
     moved: frozenset[str] = frozenset()
     """The edits that were removed only because another cart now has them."""
+    may_be_incomplete: bool = False
+    """Whether fewer than R owners were read."""
 
     def after(self, change: Callable[[Cart], Cart]) -> "CartDraft":
         """Apply `change`, which returns the same object if the cart already contains it."""
@@ -81,9 +84,13 @@ class CartDraft(NamedTuple):
         return self.cart if self.is_retry or delta == EMPTY else delta
 
 
+class IncompleteParts(list[Cart]):
+    """The parts that a read of fewer than R owners has found."""
+
+
 def build_draft(parts: Sequence[Cart]) -> CartDraft:
     cart = merge_parts(parts)
-    return CartDraft(cart, cart)
+    return CartDraft(cart, cart, may_be_incomplete=isinstance(parts, IncompleteParts))
 
 
 class CartTable:
@@ -105,9 +112,16 @@ class CartTable:
         return Item(parts, b"")
 
     async def read_quorum(self, key: str, timeout_ms: float) -> CartDraft:
-        """Read without the fallback to one replica."""
-        parts, _ = await self._read(key, False, timeout_ms)
-        return build_draft(parts)
+        """Read R owners, or the hints that stand in for them."""
+        return build_draft(await self._read_parts(key, timeout_ms=timeout_ms))
+
+    async def read_replica(self, key: str, timeout_ms: float) -> CartDraft:
+        """Like `get`, but raise Unavailable unless an owner or a hint answers."""
+
+        async def read(use_one: bool, timeout_ms: float) -> list[Cart]:
+            return await self._read_parts(key, **_build_read_options(use_one, timeout_ms), pr=1)
+
+        return build_draft(await self._isolation.run_with_fallback(read, timeout_ms))
 
     async def read_pair(
         self, key: str, other: str, timeout_ms: float
@@ -117,10 +131,10 @@ class CartTable:
             first, second = await self._table.batch_get([key, other], timeout_ms=timeout_ms)
             if isinstance(first, DynamoError):
                 raise first
-        draft = build_draft(decode_parts(first.get({})))
+        draft = build_draft(_decode_item(first))
         if isinstance(second, DynamoError):
             return draft, None
-        return draft, build_draft(decode_parts(second.get({})))
+        return draft, build_draft(_decode_item(second))
 
     async def read_all(self, key: str, replicas: int, timeout_ms: float) -> CartDraft:
         """Read every replica. Raises Unavailable if one is missing."""
@@ -186,15 +200,18 @@ class CartTable:
     async def _read(
         self, key: str | bytes, use_one: bool, timeout_ms: float
     ) -> tuple[list[Cart], bool]:
-        stored = self._table.map(key, **_build_options(use_one, timeout_ms))
-        async with self._isolation.silence.watch(needs_quorum=not use_one):
-            return decode_parts(await stored.get()), use_one
+        options = _build_read_options(use_one, timeout_ms)
+        return await self._read_parts(key, **options, pr=0), use_one
+
+    async def _read_parts(self, key: str | bytes, **options: Any) -> list[Cart]:
+        item = await self._table.get(key, **options)
+        return _decode_item(item, is_one_replica=options.get("r") == 1)
 
     async def _write_draft(
         self, key: str | bytes, draft: CartDraft, use_one: bool, timeout_ms: float
     ) -> bool:
         delta = draft.delta()
-        if use_one:
+        if use_one or draft.may_be_incomplete:
             removed = draft.seen.edits.keys() - draft.cart.edits.keys() - draft.moved
             delta = delta.merge(build_withdrawal(str(key), removed, self._wall_ms()))
         await self._write(key, delta, use_one, timeout_ms)
@@ -222,6 +239,10 @@ def _build_options(use_one: bool, timeout_ms: float) -> dict[str, Any]:
     return {"timeout_ms": timeout_ms, **({"r": 1, "w": 1} if use_one else {})}
 
 
+def _build_read_options(use_one: bool, timeout_ms: float) -> dict[str, Any]:
+    return {"timeout_ms": timeout_ms, "r": 1 if use_one else None}
+
+
 def _needs_compaction(parts: Sequence[Cart]) -> bool:
     entries = sum(len(part.edits) + len(part.removed) for part in parts)
     return len(parts) > PARTS_MAX or entries > ENTRIES_MAX
@@ -236,6 +257,11 @@ def encode_lines(cart: Cart) -> Iterator[tuple[str, tuple[Any, ...]]]:
         return
     for product_id in products:
         yield product_id, tuple(edit for edit in edits if edit[1] == product_id)
+
+
+def _decode_item(item: Item, *, is_one_replica: bool = False) -> list[Cart]:
+    parts = decode_parts(item.get({}))
+    return IncompleteParts(parts) if item.partial or is_one_replica else parts
 
 
 def decode_parts(document: Mapping[str, Any]) -> list[Cart]:

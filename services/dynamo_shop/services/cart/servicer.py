@@ -62,6 +62,8 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             draft = await self._table.read_for_purchase(
                 request.cart_id, self._replicas, timeout_ms, request.allow_missing_replica
             )
+        elif request.require_replica:
+            draft = await self._table.read_replica(request.cart_id, timeout_ms)
         else:
             draft = await self._carts.read(request.cart_id, timeout_ms)
         return _to_proto(request.cart_id, draft)
@@ -193,7 +195,9 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         self, request: privacy_pb2.UserDataRequest, timeout_ms: float
     ) -> privacy_pb2.UserData:
         check_id("user_id", request.user_id)
-        cart = _to_proto(request.user_id, await self._carts.read(request.user_id, timeout_ms))
+        cart = _to_proto(
+            request.user_id, await self._table.read_replica(request.user_id, timeout_ms)
+        )
         return privacy_pb2.UserData(records=[build_user_record("cart", cart)] if cart.lines else [])
 
     @write_rpc
@@ -212,8 +216,12 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         check_id("request_id", request.request_id)
         deadline, observed = Deadline(timeout_ms), EMPTY
         if not isinstance(request, cart_pb2.AddItemRequest):
-            with suppress(Unavailable):  # a quorum can miss an edit, which would then return
+            try:  # a quorum can miss an edit, which would then return
                 observed = (await self._read_all(request.cart_id, timeout_ms)).cart
+            except Unavailable:  # without any replica, the change would replace nothing
+                observed = (
+                    await self._table.read_replica(request.cart_id, deadline.left_ms())
+                ).cart
             timeout_ms = deadline.left_ms()
         return await self._change(request.cart_id, change, timeout_ms, observed)
 
@@ -238,7 +246,12 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
 def _to_proto(cart_id: str, draft: CartDraft) -> cart_pb2.Cart:
     cart = draft.cart
     items = [common_pb2.Line(product_id=id, quantity=quantity) for id, quantity in lines(cart)]
-    return cart_pb2.Cart(cart_id=cart_id, lines=items, context=context_of(cart))
+    return cart_pb2.Cart(
+        cart_id=cart_id,
+        lines=items,
+        context=context_of(cart),
+        may_be_incomplete=draft.may_be_incomplete,
+    )
 
 
 SERVICE = Service(

@@ -45,7 +45,9 @@ class CheckoutAdapter:
         """Buy the user's cart. Raises FailedPrecondition, PeerFailed or Indeterminate."""
         user_id = translated.to_native_id(request.user_id)
         cart = await call_peer(
-            self._carts.GetCart, cart_pb2.GetCartRequest(cart_id=user_id), deadline.left_ms()
+            self._carts.GetCart,
+            cart_pb2.GetCartRequest(cart_id=user_id, require_replica=True),
+            deadline.left_ms(),
         )
         if not cart.lines:
             order = await self._find_recent_order(user_id, request, deadline)

@@ -88,7 +88,10 @@ class BoutiqueService(
 
     @read_rpc
     async def GetCart(self, request: demo.GetCartRequest, timeout_ms: float) -> demo.Cart:
-        get = cart_pb2.GetCartRequest(cart_id=translated.to_native_id(request.user_id))
+        """This API cannot say that a cart is incomplete, so it needs a replica."""
+        get = cart_pb2.GetCartRequest(
+            cart_id=translated.to_native_id(request.user_id), require_replica=True
+        )
         cart = await call_peer(self._carts.GetCart, get, timeout_ms)
         items = [
             demo.CartItem(product_id=line.product_id, quantity=line.quantity) for line in cart.lines
@@ -99,7 +102,7 @@ class BoutiqueService(
     async def EmptyCart(self, request: demo.EmptyCartRequest, timeout_ms: float) -> demo.Empty:
         """Remove the observed items; concurrent additions survive."""
         cart_id, deadline = translated.to_native_id(request.user_id), Deadline(timeout_ms)
-        get = cart_pb2.GetCartRequest(cart_id=cart_id)
+        get = cart_pb2.GetCartRequest(cart_id=cart_id, require_replica=True)
         cart = await call_peer(self._carts.GetCart, get, deadline.left_ms())
         if cart.lines:
             clear = cart_pb2.ClearObservedRequest(

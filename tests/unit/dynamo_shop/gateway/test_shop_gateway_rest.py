@@ -74,7 +74,8 @@ async def test_parallel_logins_merge_the_guest_cart_once(web: Web) -> None:
     await guest.ok("POST", "/api/cart/items", product_id="mug", quantity=2)
     assert (await web.guest().ok("GET", "/api/cart"))["lines"] == []
     await asyncio.gather(*(guest.ok("POST", "/api/auth/login", **ANN) for _ in range(8)))
-    assert await ann.ok("GET", "/api/cart") == {"lines": [{"product_id": "mug", "quantity": 3}]}
+    cart = await ann.ok("GET", "/api/cart")
+    assert cart == {"lines": [{"product_id": "mug", "quantity": 3}], "may_be_incomplete": False}
     assert (await guest.ok("GET", "/api/cart"))["lines"] == []
 
 

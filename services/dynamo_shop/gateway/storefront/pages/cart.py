@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from dynamo_protos.shop import common_pb2
+from dynamo_protos.shop import cart_pb2, common_pb2
 from dynamo_shop.domain.money import as_message, from_message, total
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.cart import ADD_ITEM, GET_CART, REMOVE_ITEM, SET_QUANTITY
@@ -35,13 +35,14 @@ from dynamo_shop.util.concurrency import split_batches
 
 async def show_cart(view: View) -> Response:
     """Only the cart service is essential here."""
-    lines = (await view.run(GET_CART)).lines
+    cart = await view.run(GET_CART)
+    lines = cart.lines
     view.cart_units, ids = sum(line.quantity for line in lines), [line.product_id for line in lines]
     if not lines:
-        return await view.render("cart.html", lines=lines)
+        return await view.render("cart.html", lines=lines, may_be_incomplete=cart.may_be_incomplete)
     products, (quote, refusal), row = await asyncio.gather(
         view.attempt(fetch_products(view, ids)),
-        _quote_cart(view),
+        _quote_cart(view, cart),
         build_row(
             view, "You may also like", view.run(FOR_YOU, product_ids=ids[:20], limit=ROW_LENGTH)
         ),
@@ -57,6 +58,7 @@ async def show_cart(view: View) -> Response:
     return await view.render(
         "cart.html",
         lines=lines,
+        may_be_incomplete=cart.may_be_incomplete,
         fields={id: name_quantity_field(id) for id in ids},
         shown=" ".join(f"{line.quantity}:{line.product_id}" for line in lines),
         tiles=tiles,
@@ -93,8 +95,10 @@ async def _find_short(view: View, lines: Sequence[common_pb2.Line]) -> list[str]
     return short
 
 
-async def _quote_cart(view: View) -> tuple[Any, HttpError | None]:
+async def _quote_cart(view: View, cart: cart_pb2.Cart) -> tuple[Any, HttpError | None]:
     """Return the quote if there is one, and the error if checkout refuses to give one."""
+    if cart.may_be_incomplete:  # a quote could price other lines than the page shows
+        return None, None
     try:
         async with asyncio.timeout(SHOPPING_WAIT_S):
             return await view.run(CREATE_QUOTE, currency_code=view.currency), None
