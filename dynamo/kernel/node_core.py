@@ -33,6 +33,8 @@ from dynamo.kernel.recovery_guard import add_remedy, check_request, downgrade_ac
 from dynamo.kernel.transaction_port import TransactionPort
 from dynamo.kernel.wiring import EpochContext
 from dynamo.membership.former_members import record_departures
+from dynamo.membership.own_settings import OwnSettings
+from dynamo.membership.reconfiguration.candidates import describe_node
 from dynamo.membership.reconfiguration.epochs import (
     EPOCH_STATE,
     EpochState,
@@ -199,6 +201,7 @@ class NodeCore:
         self._is_on_image = False
         self.governor = Governor(node.limits.background_share_min)
         self.diagnostics = DiagnosticsService()
+        self.own_settings = OwnSettings(describe_node(node), store)
         self.transactions = TransactionPort()
         timing = config.timing
         self.clock = ClusterTime(
@@ -457,6 +460,9 @@ class NodeCore:
             raise RejoinRequired(f"{me} was evicted with its region by epoch {self.topology.epoch}")
         if (was_member or since) and not is_newly_evicted:
             self._note_membership()
+        # A new disk derives epoch 1 from its own settings, and may really be on another host.
+        if previous.epoch > 1 or not self._waits_for_vote:
+            self.own_settings.follow(previous, self.topology)
         effects = before.fail_in_flight(now)
         owned = frozenset(ring.primaries_of(me, ring.widest))
         missing = owned - self._find_readable(before, ring)

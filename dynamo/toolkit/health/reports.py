@@ -279,6 +279,8 @@ class RingSettings(Struct, frozen=True):
     zone: str = ""
     weight: float = 1.0
     workers: int = 1
+    overridden: tuple[str, ...] = ()
+    """The settings that a later commit has changed in the ring; absent before 0.10.0."""
 
 
 class HostFacts(Struct, frozen=True):

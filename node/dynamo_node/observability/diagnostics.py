@@ -9,6 +9,7 @@ import msgspec
 
 from dynamo.config import digest_cluster_id
 from dynamo.membership.former_members import load_former_members
+from dynamo.membership.own_settings import OwnSettings
 from dynamo.messages.diagnostics import DiagnosticsRequest
 from dynamo.model.workers import node_of
 from dynamo.toolkit.health.reports import Diagnostics, HostFacts, RingSettings, UpkeepStatus
@@ -29,6 +30,12 @@ def _identify_machine() -> str:
         return blake2b(BOOT_ID.read_bytes(), digest_size=8).hexdigest()
     except OSError:
         return ""
+
+
+def describe_settings(settings: OwnSettings) -> RingSettings:
+    """Return what a node reports of its own settings."""
+    own, _, workers = settings.configured
+    return RingSettings(own.host, own.zone, own.weight, workers, settings.list_overridden())
 
 
 class DiagnosticsSource:
@@ -68,7 +75,6 @@ class DiagnosticsSource:
 
     def _read_host(self) -> HostFacts:
         node, me, storage = self._node, self._me, self._node.engine.figures()
-        own, _, workers = node.ring_settings
         return HostFacts(
             wall_ms=time.time_ns() // 1_000_000,
             uptime_s=time.monotonic() - self._started_s,
@@ -92,7 +98,7 @@ class DiagnosticsSource:
             certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
             tls_reload_failed=bool(node.tls and node.tls.reload_error),
             limits=vars(node.config.limits),
-            ring_settings=RingSettings(own.host, own.zone, own.weight, workers),
+            ring_settings=describe_settings(node.core.own_settings),
             cluster_id_digest=digest_cluster_id(node.config.id),
             inactive_fast_paths=tuple(sorted(node.inactive_fast_paths)),
             start_settings=node.start_settings,

@@ -38,7 +38,7 @@ class Announcer:
             return
         self._topology = topology = max(self._topology, node.core.topology, key=lambda at: at.epoch)
         group_size = sum(each.name not in topology.members for each in node.config.nodes)
-        settings = encode_listed_node(node.ring_settings)
+        settings = encode_listed_node(node.core.own_settings.configured)
         message = AnnounceNode(ANNOUNCE_NODE, 0, settings, self._is_automatic, group_size)
         addresses = {name: (host, port) for name, host, port in topology.addresses}
         addresses |= node.core.members()

@@ -88,8 +88,8 @@ async def serve(
         node.serves_only_as_member = starter is not None
         if file_config is not None:
             node.start_settings = digest_settings(file_config, name)
-        if starter is not None:
-            node.ring_settings = starter.describe_settings()
+        own_settings = node.core.own_settings
+        own_settings.configure(starter.describe_settings() if starter else own_settings.configured)
         if parent is None and (starter is not None or join is not None):
             announcer = Announcer(node, is_automatic=joins_by_itself)
             await announcer.announce()  # before /health tells a script that it may commit
