@@ -116,6 +116,9 @@ V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports n
 
 V_MERGEABLE_PUTS: Final = 18  # both: a merge function raises the sibling limit
 V_PARTIAL_READS: Final = 18  # both: tables and reads have a PR, and queries read hints
+V_CHANGE_OUTLIVES_EVICTION: Final = 18  # cluster: a ring change can continue after an eviction
+V_DISK_LOSS_REPORTS: Final = 18  # link: during a change, a member says that it has no vote
+V_KEPT_LEAVERS: Final = 18  # link: `join` and `replace` can name a leaving member
 
 
 @dataclass(slots=True)

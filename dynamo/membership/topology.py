@@ -526,12 +526,22 @@ def is_valid_successor(before: Topology, after: Topology) -> bool:
 def _list_regrouped(before: Topology, after: Topology) -> list[Ring | None]:
     """Return the ring that `after` must have if it names the first region, or evicts one."""
     old, new = dict(before.ring.slots), dict(after.ring.slots)
-    if after.schema.version != after.epoch or after.is_changing_ring or not new:
+    if after.schema.version != after.epoch or not new:
         return []
     if not old:
-        return [] if before.is_changing_ring else [name_ring(before.ring, next(iter(new)))]
+        is_changing = before.is_changing_ring or after.is_changing_ring
+        return [] if is_changing else [name_ring(before.ring, next(iter(new)))]
     gone = [name for name in old if name not in new]
-    return [without_region(before.ring, gone[0])] if len(gone) == 1 < len(old) else []
+    if not len(gone) == 1 < len(old):
+        return []
+    if after.is_changing_ring:  # The change continues in the other regions.
+        if before.target is None or before.target.slots != before.ring.slots:
+            return []
+        if after.target != without_region(before.target, gone[0]).at(
+            after.epoch, after.ring.widest
+        ):
+            return []
+    return [without_region(before.ring, gone[0])]
 
 
 def with_voter(before: Topology, voter: Voter) -> Topology:

@@ -58,6 +58,18 @@ class EpochReport(NamedTuple):
 EPOCH_REPORT = declare(EpochReport, 54, check=_check_reasons, absent=(False,))
 
 
+class VoteLost(NamedTuple):
+    """Precedes each `EpochReport` of a member that has lost its disk and has no vote yet.
+
+    Without a majority, no epoch can record that loss. Needs protocol 18.
+    """
+
+    kind: int
+
+
+VOTE_LOST = declare(VoteLost, 660)
+
+
 class ClientEpoch(NamedTuple):
     """Announces the epoch by which a client routes its replica reads. There is no response."""
 

@@ -68,7 +68,12 @@ class RingHistory(NamedTuple):
                 return self
             return self._replace(change_epoch=epoch, absent=tuple(sorted(down)), wiped=())
         if target is None or after.ring.owners != target.owners:  # an eviction
-            return RingHistory.assume(epoch, has_moved=True)
+            history = RingHistory.assume(epoch, has_moved=True)
+            if target is None or after.target in (None, after.ring):
+                return history
+            return history._replace(  # The change continues.
+                change_epoch=self.change_epoch, absent=self.absent, wiped=self.wiped
+            )
         is_bulk = is_bulk_change(ring, target)
         return RingHistory(
             # During a bulk change, a stream counts as drained only once it has been handed over.

@@ -95,7 +95,7 @@ async def apply_own_settings(
     if candidate := list_candidates(await _fetch_nodes(db)).get(node.name):
         node = node._replace(weight=candidate.settings.node.weight)
         command = replace(command, workers=command.workers or candidate.settings.workers)
-    elif joined := list_nodes(ring).get(NodeId(node.name)):
+    elif joined := (list_nodes(db.ring()) | list_nodes(ring)).get(NodeId(node.name)):
         node = node._replace(weight=joined.member.weight)
     elif not node.zone and any(member.zone for member in ring.members):
         warning = (

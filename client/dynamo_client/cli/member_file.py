@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dynamo.config import LOCAL_ID, ClusterConfig, digest_cluster_id
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.membership.reconfiguration.candidates import describe_node
-from dynamo.membership.reconfiguration.plan import list_nodes
+from dynamo.membership.reconfiguration.plan import RingNode, list_nodes
 from dynamo.membership.reconfiguration.targets import MemberView, list_omitted
 from dynamo.membership.topology import Topology
 from dynamo.messages.admin.codec import encode_command
@@ -22,6 +22,7 @@ from dynamo.toolkit.health.loss_summary import format_names
 from dynamo.toolkit.health.machines import is_loopback_only
 from dynamo.toolkit.health.reports import HostFacts
 from dynamo.toolkit.process.extras import format_install_line
+from dynamo.util.addresses import format_address
 from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.cli import member_change
 from dynamo_client.cli.cluster_report import fetch_cluster
@@ -97,17 +98,37 @@ async def commit_file(
 
 
 def _find_reversals(command: SetMembers, view: MemberView) -> Iterator[str]:
-    """Describe each removal or drain that the list would undo."""
+    """Describe each removal or drain that the list would undo, unless failures require that."""
+    known = list_nodes(view.rings.ring) | list_nodes(view.latest)
     latest = list_nodes(view.latest)
     for node, _, _ in command.nodes:
         name = NodeId(node.name)
-        if name not in latest and name in view.rings.ring.names:
-            yield f"{name} is leaving; delete it from the file, or run `dynamo member cancel` first"
-        elif name in latest and node.weight and not latest[name].member.weight:
+        if name not in known or _is_needed(known[name], command, view):
+            continue
+        if name not in latest:
+            address = format_address(*view.addresses[name])
+            remedy = f"`dynamo member commit join {name} --address {address}`"
+            if view.rings.removes(name):
+                remedy = "`dynamo member cancel`"
+            yield f"{name} is leaving; delete it from the file, or keep it first with {remedy}"
+        elif node.weight and not latest[name].member.weight:
             yield (
                 f"{name} is drained; give it `weight: 0`, or refill it first with "
                 f"`dynamo member commit weight {name} {node.weight:g}`"
             )
+
+
+def _is_needed(node: RingNode, command: SetMembers, view: MemberView) -> bool:
+    """Return whether the list removes unreachable members of a node's region, and would have too
+    few for N without the leaving and drained ones."""
+    peers = {name: at for name, at in list_nodes(view.latest).items() if at.region == node.region}
+    if not any(name in peers and name in view.down for name in command.removed):
+        return False
+    holders = [name for name, at in peers.items() if at.member.weight]
+    remaining = {*holders}.difference(command.removed)
+    added = [at for at in command.nodes if at.node.name not in view.rings.members]
+    region = view.rings.region_of(node.member.node)
+    return len(remaining) + len(added) < (region or view.latest).n_max
 
 
 async def _read_request(db: Database, file: Path, removed: Sequence[str]) -> _Request:

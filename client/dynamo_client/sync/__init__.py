@@ -623,7 +623,8 @@ class Database:
         `force`: True to evict the region in two cases that are otherwise refused. One is that the
           cluster has two regions, and this is the older one, which decides admin commands. The
           other is that some tables are stored only in this region; those tables are then dropped.
-        `accept_loss`: True to let a global table lose writes that only this region had.
+        `accept_loss`: True to let tables lose writes that only this region had, or that only
+          the new owners of a cancelled membership change have.
         `timeout_ms`: how long to wait for the cluster's decision.
         """
         return self._connector.wait(

@@ -11,8 +11,12 @@ from dynamo.membership.reconfiguration.candidates import Candidate
 from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.eviction import plan_eviction
 from dynamo.membership.reconfiguration.forcing import plan_force
-from dynamo.membership.reconfiguration.holders import name_nodes, protect_copies
-from dynamo.membership.reconfiguration.member_commands import plan_member_command
+from dynamo.membership.reconfiguration.holders import (
+    LastCopy,
+    name_nodes,
+    protect_copies,
+)
+from dynamo.membership.reconfiguration.member_commands import ChangeUnderWay, plan_member_command
 from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.reconfiguration.region_commands import plan_region_command
 from dynamo.membership.reconfiguration.restore_commands import plan_restore_command
@@ -28,7 +32,9 @@ from dynamo.membership.reconfiguration.targets import Addresses, check_removals,
 from dynamo.membership.topology import (
     Topology,
     as_continuation,
+    cancel_change,
     describe_change,
+    retarget_change,
     with_schema,
     without_resizes,
 )
@@ -81,6 +87,13 @@ class CommandContext(NamedTuple):
     """Whether more nodes may be about to join automatically."""
     never_present: AbstractSet[NodeId] = frozenset()
     """The members that have been unreachable since before the change under way."""
+    wiped: AbstractSet[NodeId] = frozenset()
+    """The members that have reported a lost disk during it."""
+
+    def protect_copies(self, planned: Topology) -> tuple[Topology, list[LastCopy]]:
+        """See `holders.protect_copies`."""
+        up = {self.me.node, *self.up} - self.topology.lost
+        return protect_copies(self.topology, planned, up, self.never_present, self.wiped)
 
     @property
     def rewinder(self) -> Rewinder:
@@ -99,6 +112,16 @@ def plan_command(
     command: EpochCommand, epoch: int, context: CommandContext
 ) -> Topology | Postponed:
     """Plan the successor of `epoch`. Raises InvalidRequest, or Unavailable if a repeat may work."""
+    try:
+        return _plan_any(command, epoch, context)
+    except ChangeUnderWay as error:
+        remedy = "wait for it, or undo it with `dynamo member cancel`"
+        if _list_lost_by_cancel(context):
+            remedy = "let it finish (`dynamo doctor` says how)"
+        raise InvalidRequest(f"{error}; {remedy}") from None
+
+
+def _plan_any(command: EpochCommand, epoch: int, context: CommandContext) -> Topology | Postponed:
     if isinstance(command, TableCommand | RestoreCommand):
         return _plan_schema(command, epoch, context)
     if epoch != (current := context.topology.epoch):
@@ -183,6 +206,9 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
     )
     if planned is topology:
         return context.topology
+    if not (is_cancel or planned.is_joint) and _list_lost_by_cancel(context):
+        # The old members stay, but the new owners of the endangered partitions keep their places.
+        planned = retarget_change(topology, topology.ring, "keep the members")
     planned = _protect_copies(planned, context)
     if planned.has_workers and context.protocol < V_WORKERS:
         raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
@@ -195,10 +221,17 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
     return planned
 
 
+def _list_lost_by_cancel(context: CommandContext) -> list[LastCopy]:
+    """Return what a return to the old ring would discard; nothing outside a ring change."""
+    if not context.topology.is_changing_ring:
+        return []
+    _, discarded = context.protect_copies(cancel_change(context.topology, {}))
+    return discarded
+
+
 def _protect_copies(planned: Topology, context: CommandContext) -> Topology:
     """A new owner may have the last copy of what an unreachable old one had stored."""
-    up = {context.me.node, *context.up} - context.topology.lost
-    planned, discarded = protect_copies(context.topology, planned, up, context.never_present)
+    planned, discarded = context.protect_copies(planned)
     if discarded:
         holders, absent = name_nodes(discarded)
         raise InvalidRequest(
@@ -216,8 +249,12 @@ def _plan_regions(command: RegionCommand, context: CommandContext) -> Topology:
     if topology.schema.version == 1 and isinstance(command, InitRegion):
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if isinstance(command, EvictRegion):
+        in_step = context.in_step
+        if (change := context.change) is not None:  # Its report says whether it has lost its disk.
+            in_step = {node for node in in_step if change.has_epoch(node)}
+        last_copies = _list_lost_by_cancel(context)
         return plan_eviction(
-            command, topology, me, context.up, context.in_step, context.limits, context.rewinder
+            command, topology, me, context.up, in_step, context.rewinder, last_copies
         )
     if topology.is_resizing:
         topology = _interrupt_resize(topology)

@@ -7,7 +7,9 @@ W - lost of the remaining owners, so requests need all but W - lost - 1 of them 
 have copied the table from each other.
 
 A ring change is cancelled, and a move that involves the region is undone, because only the old
-owners are certain to have every write.
+owners are certain to have every write. If a new owner may have the last copy of a write
+(`holders`), the ring change continues in the other regions instead. No epoch can both change the
+ring and recopy a strong table; if it would have to, discarding that copy needs consent.
 
 See design/regions.md#eviction.
 """
@@ -18,7 +20,8 @@ from typing import NamedTuple
 
 from dynamo.config import TableConfig, format_regions
 from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.limits import Limits
+from dynamo.membership.reconfiguration.holders import LastCopy, name_nodes
+from dynamo.membership.reconfiguration.plan import describe_difference
 from dynamo.membership.reconfiguration.region_commands import find_region
 from dynamo.membership.reconfiguration.rewinding import (
     Rewinder,
@@ -27,12 +30,21 @@ from dynamo.membership.reconfiguration.rewinding import (
     skip_ids,
 )
 from dynamo.membership.reconfiguration.system_regions import abandon_impossible_moves, reset_targets
-from dynamo.membership.topology import FORCED_STEP, Topology, evict_members, with_schema
+from dynamo.membership.topology import (
+    FORCED_STEP,
+    Topology,
+    evict_members,
+    with_pending,
+    with_schema,
+)
 from dynamo.messages.admin.commands import EvictRegion
 from dynamo.model.effective_tables import with_copies
 from dynamo.model.majorities import is_majority
 from dynamo.model.schema import Schema, revert_table
 from dynamo.model.types import NodeId
+from dynamo.model.workers import group_by_node
+from dynamo.protocol import V_CHANGE_OUTLIVES_EVICTION
+from dynamo.ring.joint import PENDING
 from dynamo.ring.regions import without_region
 
 
@@ -51,13 +63,13 @@ def plan_eviction(
     me: NodeId,
     up: AbstractSet[NodeId],
     in_step: AbstractSet[NodeId],
-    limits: Limits,
     rewinder: Rewinder,
+    last_copies: list[LastCopy],
 ) -> Topology:
     """Return the epoch to propose or, if it skips numbers, to adopt without consensus.
 
-    `in_step` are the peers that have announced exactly this epoch. Raises InvalidRequest, or
-    Unavailable if the command may succeed later.
+    `in_step` are the peers that have announced exactly this epoch. `last_copies` are those that a
+    cancel would discard. Raises InvalidRequest, or Unavailable if the command may succeed later.
     """
     name, force, accepts_loss = command.name, command.force, command.accepts_loss
     rings = [ring for ring in (topology.ring, topology.target) if ring is not None]
@@ -79,19 +91,29 @@ def plan_eviction(
     ring = without_region(topology.ring, name)
     schema = abandon_impossible_moves(reset_targets(schema, changed), ring.count_holders())
     change += f"; lost: {', '.join(lost)}" if lost else ""
-    change += f"; may have lost writes: {', '.join(at_risk.values())}" if at_risk else ""
+    is_recopying = bool(schema.resizes)
+    may_continue = rewinder.protocol >= V_CHANGE_OUTLIVES_EVICTION and not is_recopying
+    continues = bool(last_copies) and may_continue
+    discarded = [] if continues else sorted({at for each in last_copies for at in each.tables})
+    losing = {table: table for table in discarded} | at_risk
+    change += f"; may have lost writes: {', '.join(losing.values())}" if losing else ""
+    if topology.is_changing_ring and not continues:
+        change += f"; cancelled: {topology.change.removeprefix(PENDING)}"
     base = topology.epoch
     if is_forced:  # the region may have decided further epochs, and created tables in them
         base, schema = base + FORCED_STEP, skip_ids(schema, FORCED_STEP)
     remaining = evict_members(topology, ring, evicted, base)
     planned = with_schema(remaining, schema, f"forced: {change}" if is_forced else change)
-    planned = rewinder.rewind_losses(planned, at_risk)
-    if at_risk and not accepts_loss:
+    if continues:
+        planned = _continue_change(topology, planned, name)
+    planned = rewinder.rewind_losses(planned, losing)
+    if losing and not accepts_loss:
+        reasons = [_describe_risk(name, at_risk)] if at_risk else []
+        if discarded:
+            reasons.append(_describe_discarded(topology, last_copies, discarded, {me, *up}))
         effects = describe_effects(list_effects(topology, planned))
         raise InvalidRequest(
-            f"only {name} may have acknowledged writes of {', '.join(at_risk.values())}, because "
-            "it holds a majority of the replicas or the only complete ones; bring it back, or add "
-            "--accept-loss to keep what the other regions have"
+            f"{'; also, '.join(reasons)}, or add --accept-loss to keep what the other owners have"
             + (f" ({'; '.join(effects)})" if effects else "")
         )
     if not force:
@@ -99,6 +121,44 @@ def plan_eviction(
     if is_forced:
         _require_survivors(name, topology, {me, *in_step})
     return planned
+
+
+def _continue_change(before: Topology, evicted: Topology, region: str) -> Topology:
+    """Return the eviction's epoch as a joint one, with the other regions' part of the target."""
+    assert before.target is not None, "no change is under way"
+    target = without_region(before.target, region).at(evicted.epoch, evicted.ring.widest)
+    members = {*evicted.ring.names, *target.names}
+    joining = members.difference(evicted.ring.names)
+    joint = evicted._replace(
+        target=target,
+        change=f"{evicted.change}; continued: {describe_difference(evicted.ring, target)}",
+        addresses=tuple(entry for entry in before.addresses if entry[0] in members),
+        entered=tuple(entry for entry in before.entered if entry[0] in members),
+        given_up=tuple(sorted({*evicted.given_up, *joining.intersection(before.given_up)})),
+    )
+    return with_pending(joint, joint.epoch, is_pending=before.is_pending)
+
+
+def _describe_risk(region: str, at_risk: dict[str, str]) -> str:
+    return (
+        f"only {region} may have acknowledged writes of {', '.join(at_risk.values())}, because it "
+        "holds a majority of the replicas or the only complete ones; bring it back"
+    )
+
+
+def _describe_discarded(
+    topology: Topology, copies: list[LastCopy], tables: list[str], up: AbstractSet[NodeId]
+) -> str:
+    holders, absent = name_nodes(copies)
+    remedy = "let the change finish first"
+    awaited = [node for node in topology.ring.names if node not in up and node not in topology.lost]
+    if awaited:
+        remedy += f" with `dynamo member force {' '.join(group_by_node(awaited))}`"
+    return (
+        f"the eviction would cancel the change under way, and so discard data of "
+        f"{', '.join(tables)} on {', '.join(holders)} that may have no other copy, because "
+        f"{', '.join(absent)} cannot be reached or lost a disk; {remedy}"
+    )
 
 
 def _needs_force(name: str, topology: Topology, reachable: AbstractSet[NodeId]) -> bool:

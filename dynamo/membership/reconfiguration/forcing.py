@@ -105,7 +105,7 @@ class _Forcing(NamedTuple):
         absent = {*leaving(ring, target), *leaving(target, ring)} - self.up - topology.lost
         if absent and self.list_discarded(frozenset()):
             return frozenset(absent)
-        self.require_safe_end(frozenset(), "wait for it, cancel it, or name the lost members")
+        self.require_safe_end(frozenset(), "wait for it, or name the lost members")
         return frozenset()
 
     def plan(self, lost: frozenset[NodeId]) -> Topology:
@@ -134,7 +134,7 @@ class _Forcing(NamedTuple):
         if may_continue and (can_finish or not _has_majority(topology, lost)):
             return force_epoch(topology, lost, self.proposer)
         if _has_majority(topology, lost):
-            self.require_safe_end(lost, "cancel it, or remove or replace the nodes that it needs")
+            self.require_safe_end(lost, "remove or replace the nodes that it needs")
         return self.end(lost)
 
     def list_discarded(self, lost: frozenset[NodeId]) -> list[LastCopy]:

@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from dynamo.membership.topology import Topology
+from dynamo.model.placements import Placement
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import group_by_node, node_of
 from dynamo.ring.ring import Ring
@@ -25,6 +26,8 @@ class LastCopy(NamedTuple):
     holders: frozenset[NodeId]
     absent: frozenset[NodeId]
     """The unreachable or wiped owners that may have had the only other copies of a write."""
+    tables: tuple[str, ...]
+    """The stored names of the tables concerned."""
 
 
 def find_last_copies(
@@ -40,16 +43,21 @@ def find_last_copies(
     `harmless` are unreachable owners that share no write with only the nodes that lose a partition.
     `wiped` are reachable ones that may have lost such a write.
     """
-    tables = before.schema.effective_tables()
-    quorums = {(group, table.w_least) for table in tables for group in table.quorum_groups}
-    for n, w in sorted(quorums if before.is_changing_ring else ()):
+    quorums: dict[tuple[Placement, int], list[str]] = {}
+    for table in before.schema.effective_tables() if before.is_changing_ring else ():
+        for group in table.quorum_groups:
+            quorums.setdefault((group, table.w_least), []).append(table.name)
+    for (n, w), names in sorted(quorums.items()):
+        tables = tuple(names)
         for partition in map(PartitionId, range(complete.partitions)):
             kept = {node for side in after.owners(partition, n) for node in side}
             holders = {node for side in before.owners(partition, n) for node in side} - kept
             owners = {*complete.preference_list(partition, n)}
             gone = owners - ((kept & up) - wiped)
             if holders & up and len(gone) >= w and not gone <= harmless:
-                yield LastCopy(partition, frozenset(holders & up), frozenset(gone - holders))
+                yield LastCopy(
+                    partition, frozenset(holders & up), frozenset(gone - holders), tables
+                )
 
 
 def name_nodes(copies: list[LastCopy]) -> tuple[list[NodeId], list[NodeId]]:
@@ -87,10 +95,17 @@ def _find_region_start(ring: Ring, node: NodeId) -> int:
 
 
 def protect_copies(
-    before: Topology, after: Topology, up: AbstractSet[NodeId], harmless: AbstractSet[NodeId]
+    before: Topology,
+    after: Topology,
+    up: AbstractSet[NodeId],
+    harmless: AbstractSet[NodeId],
+    wiped: AbstractSet[NodeId] = frozenset(),
 ) -> tuple[Topology, list[LastCopy]]:
-    """Amend a cancel or a new target as far as possible. Return it, and what it still discards."""
-    wiped = {*before.history.wiped} if before.history else set()
+    """Amend a cancel or a new target as far as possible. Return it, and what it still discards.
+
+    `wiped` are the members with a new disk that no epoch may have recorded yet.
+    """
+    wiped = {*wiped, *(before.history.wiped if before.history else ())}
     if copies := [*find_last_copies(before, after, before.ring, up, harmless, wiped)]:
         after = _keep_places(before, after, {each.partition for each in copies}, up)
         copies = [*find_last_copies(before, after, before.ring, up, harmless, wiped)]

@@ -61,6 +61,7 @@ from dynamo.messages.membership import (
     NEW_EPOCH,
     TOPOLOGY_RESPONSE,
     UNCHANGED,
+    VOTE_LOST,
     AdminRequest,
     AdminResponse,
     AnnounceNode,
@@ -70,6 +71,7 @@ from dynamo.messages.membership import (
     NewEpoch,
     TopologyRequest,
     TopologyResponse,
+    VoteLost,
 )
 from dynamo.messages.registry import Message
 from dynamo.model.majorities import is_majority
@@ -80,6 +82,7 @@ from dynamo.protocol import (
     PROTOCOL_MAX,
     V_BULK_HANDOVER,
     V_CONTINUATIONS,
+    V_DISK_LOSS_REPORTS,
     V_MEMBER_LISTS,
     V_PENDING_CHANGES,
     V_RESIZE,
@@ -154,6 +157,8 @@ class ReconfigurationManager(Component):
         self.watched_ms: dict[int, float] = {}
         """When this node last served a change stream of each table."""
         self._never_present = {*self.history.absent} - {me.node}
+        self._wiped: set[NodeId] = set()
+        """The members that have had no vote during the change under way."""
         self._candidates = Candidates()
         self._system = SystemReplication(state.topology, limits)
         self._start_tracking()
@@ -285,6 +290,7 @@ class ReconfigurationManager(Component):
         return {
             EpochMessage: self._on_paxos_message,
             EpochReport: self._on_report,
+            VoteLost: self._on_vote_lost,
             ClientEpoch: self._on_client_epoch,
             AdminRequest: self._on_admin_request,
             AnnounceNode: self._on_announcement,
@@ -442,6 +448,7 @@ class ReconfigurationManager(Component):
         self._tracked = topology
         if self.history.change_epoch > before.epoch:
             self._never_present = {*self.history.absent} - self._up
+            self._wiped = set()
         for table in [*filter(topology.schema.is_dropped, self.watched_ms)]:
             del self.watched_ms[table]
 
@@ -484,7 +491,20 @@ class ReconfigurationManager(Component):
             self._change.track_handover(self._up | {self._me.node}, now_ms)
         if self._transition is not None and not self._in_sync:
             self._check_in_sync(self._transition, now_ms)
-        return [Broadcast(others, report), *self._finalize_if_ready(now_ms)]
+        notices = self._report_disk_loss(others)
+        return [*notices, Broadcast(others, report), *self._finalize_if_ready(now_ms)]
+
+    def _report_disk_loss(self, peers: Collection[NodeId]) -> list[Effect]:
+        if self._change is None or not self.waits_for_vote:
+            return []
+        self._wiped.add(self._me.node)
+        links = self.upgrades.versions.links
+        informed = [peer for peer in peers if links.get(peer, 0) >= V_DISK_LOSS_REPORTS]
+        return [Send(peer, VoteLost(VOTE_LOST)) for peer in informed]
+
+    def _on_vote_lost(self, source: NodeId, message: VoteLost, now: Instant) -> list[Effect]:
+        self._wiped.add(source)
+        return []
 
     def _is_watched(self, now_ms: float) -> bool:
         """Return whether a stream has lately polled a table that the change endangers."""
@@ -609,6 +629,7 @@ class ReconfigurationManager(Component):
                 candidates=self._candidates.list_waiting(now_ms),
                 is_gathering=self._candidates.is_gathering(now_ms),
                 never_present=self._never_present,
+                wiped=self._wiped,
             )
             plan = plan_command(command, message.epoch, context)
             if plan is self.topology:

@@ -5,8 +5,9 @@ the same during a change                a new joint epoch from the same old ring
 the list that is in force               no epoch
 cancel, or the old ring's list          the old ring
 
-A new target may move other partitions. So of the edits, only a replacement and the removal of an
-unreachable node may interrupt a change.
+A new target may move other partitions. So an edit may interrupt a change only if a failure can make
+it necessary: to replace a node, remove an unreachable one, keep a leaving one or refill a drained
+one.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -18,7 +19,7 @@ from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.membership.reconfiguration.plan import (
     describe_difference,
 )
-from dynamo.membership.reconfiguration.targets import Addresses, MemberView, plan_ring
+from dynamo.membership.reconfiguration.targets import Addresses, MemberView, is_leaving, plan_ring
 from dynamo.membership.topology import (
     Topology,
     begin_change,
@@ -28,15 +29,24 @@ from dynamo.membership.topology import (
 from dynamo.messages.admin.codec import parse_address
 from dynamo.messages.admin.commands import (
     CancelChange,
+    JoinNode,
     LeaveNode,
     ReplaceNode,
     RingCommand,
     SetMembers,
+    SetWeight,
 )
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of, node_of
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
+
+
+class ChangeUnderWay(InvalidRequest):
+    """A command must wait for the end of a change. `plan_command` adds the remedy."""
+
+    def __init__(self, topology: Topology) -> None:
+        super().__init__(f"a change is under way ({topology.change})")
 
 
 def plan_member_command(
@@ -51,7 +61,7 @@ def plan_member_command(
     if isinstance(command, CancelChange):
         return _plan_cancel(topology, change)
     if topology.is_joint and not _may_retarget(command, topology, down):
-        raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
+        raise ChangeUnderWay(topology)
     rings = Rings(topology.ring, topology.target)
     view = MemberView(rings, addresses, down, candidates, topology.former_regions)
     plan, joining = plan_ring(command, view)
@@ -73,11 +83,17 @@ def plan_member_command(
 def _may_retarget(command: RingCommand, topology: Topology, down: Collection[str]) -> bool:
     if isinstance(command, ReplaceNode):
         return True
-    if topology.ring.slots != (topology.target or topology.ring).slots:
+    target = topology.target or topology.ring
+    if topology.ring.slots != target.slots:
         return False
-    return (
-        command.node in down if isinstance(command, LeaveNode) else isinstance(command, SetMembers)
-    )
+    match command:
+        case LeaveNode(name):
+            return name in down
+        case JoinNode(node):
+            return is_leaving(node.name, topology.rings)
+        case SetWeight(name):
+            return any(at.node == name and not at.weight for at in target.members)
+    return isinstance(command, SetMembers)
 
 
 def _locate_workers(target: Ring, located: Iterable[NodeId], known: Addresses) -> None:

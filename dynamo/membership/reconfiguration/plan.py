@@ -172,7 +172,7 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     kept = [each for each in (latest, ring) if sorted(nodes) == sorted(list_nodes(each).values())]
     if kept and not isinstance(change, Hosts):
         return ChangePlan(change, ring, kept[0], moves_between(ring, kept[0]), ())
-    placement = _place(change, nodes, latest.regions, ring)
+    placement = _place(change, nodes, latest.regions, ring, is_changing=target is not None)
     if (placement.ring.members, placement.ring.owners) == (ring.members, ring.owners) and (
         isinstance(change, Hosts)
     ):
@@ -181,8 +181,8 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     if not ring.regions and holders < ring.n_max <= ring.holders:
         raise InvalidRequest(
             f"{describe_change(change)} leaves {holders} members that hold data, "
-            f"fewer than the {ring.n_max} that a table's N needs; add a node first, "
-            "or lower the N of those tables with `dynamo table alter`"
+            f"fewer than the {ring.n_max} that a table's N needs; "
+            + _describe_shortage_remedy("lower the N", is_changing=target is not None)
         )
     return ChangePlan(
         change, ring, placement.ring, moves_between(ring, placement.ring), placement.unsatisfied
@@ -294,7 +294,12 @@ def describe_difference(ring: Ring, target: Ring) -> str:
 
 
 def _place(
-    change: MemberChange, nodes: Sequence[RingNode], regions: Sequence[Region], ring: Ring
+    change: MemberChange,
+    nodes: Sequence[RingNode],
+    regions: Sequence[Region],
+    ring: Ring,
+    *,
+    is_changing: bool,
 ) -> Plan:
     """Place the replicas on `nodes`, and move as little as possible from `ring`."""
     for member, _, count in nodes:
@@ -306,7 +311,8 @@ def _place(
     filled = []
     for region in regions:
         inside = [node.member for node in nodes if node.region == region.name]
-        _require_holders(change, region, sum(member.weight > 0 for member in inside))
+        holders = sum(member.weight > 0 for member in inside)
+        _require_holders(change, region, holders, is_changing=is_changing)
         names = {member.node for member in inside}
         workers = tuple(member.node for member in members if node_of(member.node) in names)
         filled.append(region._replace(members=workers))
@@ -344,12 +350,20 @@ def check_labels(node: str, host: str, zone: str) -> None:
             )
 
 
-def _require_holders(change: MemberChange, region: Region, holders: int) -> None:
+def _describe_shortage_remedy(alteration: str, *, is_changing: bool) -> str:
+    if is_changing:  # Neither a join nor an alteration would be accepted.
+        return "keep or replace a node instead (`dynamo doctor` says how)"
+    return f"add a node first, or {alteration} of those tables with `dynamo table alter`"
+
+
+def _require_holders(
+    change: MemberChange, region: Region, holders: int, *, is_changing: bool
+) -> None:
     if holders < region.n_max:
         raise InvalidRequest(
             f"{describe_change(change)} leaves {holders} members of {region.name} that hold data, "
-            f"fewer than the {region.n_max} replicas that a table has there; add a node first, "
-            "or change the `regions` of those tables with `dynamo table alter`"
+            f"fewer than the {region.n_max} replicas that a table has there; "
+            + _describe_shortage_remedy("change the `regions`", is_changing=is_changing)
         )
     if not holders:
         raise InvalidRequest(

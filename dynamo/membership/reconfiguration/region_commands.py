@@ -11,7 +11,7 @@ See design/regions.md#adding-and-removing-regions.
 
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
-from dynamo.membership.reconfiguration.member_commands import require_unused
+from dynamo.membership.reconfiguration.member_commands import ChangeUnderWay, require_unused
 from dynamo.membership.reconfiguration.targets import Addresses, build_member
 from dynamo.membership.topology import Topology, begin_change, with_schema
 from dynamo.messages.admin.commands import AddRegion, InitRegion, NewNode, RemoveRegion
@@ -32,7 +32,7 @@ def plan_region_command(
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest."""
     if topology.is_joint:
-        raise InvalidRequest(f"a change is under way ({topology.change}); cancel it, or wait")
+        raise ChangeUnderWay(topology)
     match command:
         case InitRegion(name):
             return _plan_init(name, topology)

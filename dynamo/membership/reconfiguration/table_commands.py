@@ -155,7 +155,7 @@ def _check_target(table: TableConfig, topology: Topology) -> None:
 def _build_wait_error(topology: Topology, problem: str) -> DynamoError:
     reason = (
         f"a membership change is under way ({topology.change}), and {problem}; retry when it has "
-        "finished, or end it with `dynamo member cancel`"
+        "finished (`dynamo transfers --wait`)"
     )
     return Failure(Code.NOT_SERVING, reason).error()
 

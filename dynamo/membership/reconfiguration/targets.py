@@ -44,8 +44,9 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import one_per_node
 from dynamo.ring.hosts import place_joining
-from dynamo.ring.joint import Rings
+from dynamo.ring.joint import Rings, leaving
 from dynamo.ring.ring import Member, Ring
+from dynamo.util.addresses import format_address
 
 Addresses = dict[NodeId, tuple[str, int]]
 
@@ -76,16 +77,22 @@ def plan_ring(command: RingCommand, view: MemberView) -> tuple[ChangePlan, Addre
     if isinstance(command, SetMembers):
         check_removals(command, view.latest)
         return _plan_listed(command.nodes, [], view)
-    if isinstance(command, ReplaceNode) and _has_joined(command, view):
-        nodes = apply_edit(Leave(NodeId(command.dead)), view.latest)
-        kept = [each for each in nodes if each.member.node != command.node.name]
-        return _plan_listed([ListedNode(command.node, command.region, command.workers)], kept, view)
     joining = [command.node] if isinstance(command, JoinNode | ReplaceNode) else []
-    plan = plan_change(_build_edit(command, view), view.rings.ring, view.rings.target)
-    # After a `force`, the lost members may be the majority, and are replaced one at a time.
-    if _has_majority(view.rings.ring, view.down):
+    if isinstance(command, JoinNode | ReplaceNode) and _names_member(command, view):
+        change: MemberChange = _keep_member(command, view)
+        joining = []
+    else:
+        change = _build_edit(command, view)
+    plan = plan_change(change, view.rings.ring, view.rings.target)
+    # Lost members may be the majority of either ring, and are removed or replaced one at a time.
+    if all(_has_majority(ring, _list_down_members(view)) for ring in view.rings.both):
         _require_majority(plan.target, view)
     return plan, _list_addresses(joining)
+
+
+def is_leaving(name: str, rings: Rings) -> bool:
+    """Return whether the change under way removes a node."""
+    return name in leaving(rings.ring, rings.target)
 
 
 def list_omitted(command: SetMembers, ring: Ring) -> list[str]:
@@ -132,6 +139,38 @@ def _list_companions(command: RingCommand, view: MemberView) -> list[ListedNode]
         return []
     waiting = list_automatic(view.candidates, view.latest)
     return [each for each in waiting if each.node.name != command.node.name]
+
+
+def _names_member(command: JoinNode | ReplaceNode, view: MemberView) -> bool:
+    """Return whether the command's new node is a member that is to stay."""
+    if is_leaving(command.node.name, view.rings):
+        return True
+    return isinstance(command, ReplaceNode) and _has_joined(command, view)
+
+
+def _keep_member(command: JoinNode | ReplaceNode, view: MemberView) -> Target:
+    """Return the newest list with the member that a command names, and without any dead one."""
+    name = NodeId(command.node.name)
+    current = (list_nodes(view.rings.ring) | list_nodes(view.latest))[name]
+    address = view.addresses.get(name)
+    if address and command.node.address and address != (command.node.address, command.node.port):
+        raise InvalidRequest(
+            f"{name} is a member at {format_address(*address)}; give that address to keep it, or "
+            "choose another name for a new node"
+        )
+    nodes = list_nodes(view.latest)
+    if isinstance(command, ReplaceNode):
+        dead = NodeId(command.dead)
+        nodes = {each.member.node: each for each in apply_edit(Leave(dead), view.latest)}
+        if (region := list_nodes(view.latest)[dead].region) != current.region:
+            raise InvalidRequest(
+                f"{dead} is in {region}, not {current.region}; replace it within its region"
+            )
+    check_labels(name, command.node.host or name, command.node.zone)
+    choose_region(name, current.region, view.latest)
+    listed = ListedNode(command.node, command.region, command.workers)
+    nodes[name] = _update_member(current, listed, view.latest)
+    return Target(tuple(nodes.values()))
 
 
 def _has_joined(command: ReplaceNode, view: MemberView) -> bool:
@@ -236,9 +275,14 @@ def _has_majority(ring: Ring, down: Collection[str]) -> bool:
     return is_majority(groups, {*ring.names}.difference(down))
 
 
+def _list_down_members(view: MemberView) -> list[str]:
+    """A joining node is left out, because it may be started after the command."""
+    return [name for name in view.down if name in view.rings.ring.names]
+
+
 def _require_majority(target: Ring, view: MemberView) -> None:
     """Dead members that receive nothing would let the change end, and then block all others."""
-    down = [name for name in view.down if name in view.rings.ring.names]
+    down = _list_down_members(view)
     if not _has_majority(target, down):
         absent = one_per_node(name for name in target.names if name in down)
         raise InvalidRequest(

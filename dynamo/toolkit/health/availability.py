@@ -7,6 +7,7 @@ from dynamo.toolkit.health.clones import check_clones
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.outages import READS, STRONG, Obstacle, check_tables
 from dynamo.toolkit.health.regions import list_states
+from dynamo.toolkit.health.removals import check_removals
 from dynamo.toolkit.health.workers import check_workers
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
@@ -209,6 +210,7 @@ def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
         for blocker in change.blockers:
             remedy = "Start those nodes. If they are lost for good, run that command."
             yield Finding("warning", f"The ring change is {blocker}", remedy)
+    yield from check_removals(cluster)
     for name, status in cluster.of_workers.statuses():
         if status.table_copy_paused or (status.transfers and status.transfers.paused):
             yield Finding(

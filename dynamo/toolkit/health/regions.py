@@ -59,7 +59,10 @@ class Consequence(NamedTuple):
 
 
 class RegionLoss(NamedTuple):
-    """The result of losing a region for good. Each table is `serving`, `stopped` or `lost`."""
+    """The result of losing a region for good.
+
+    Each table is `serving`, `stopped`, `lost` or `unavailable`.
+    """
 
     region: str
     serving: tuple[str, ...]
@@ -72,6 +75,8 @@ class RegionLoss(NamedTuple):
     """Local tables that lose the region's writes of the last `unshipped_ms`."""
     unshipped_ms: int | None
     blocks_changes: bool
+    unavailable: tuple[str, ...] = ()
+    """They lack a quorum because of nodes in other regions, and the loss makes that no worse."""
 
     def list_consequences(self, limit: int = NAMES_SHOWN) -> list[Consequence]:
         """Describe the loss, the worst first, with at most `limit` names in each line."""
@@ -85,6 +90,9 @@ class RegionLoss(NamedTuple):
                 "critical", "acknowledged writes at risk", format_names(self.at_risk, limit)
             ),
             Consequence("warning", stop, format_names(self.stopped, limit)),
+            Consequence(
+                "warning", "stopped by nodes elsewhere", format_names(self.unavailable, limit)
+            ),
             Consequence("warning", recent, format_names(self.unshipped, limit)),
             Consequence("ok", "still served", format_names(self.serving, limit)),
             Consequence("warning", "stopped", "table and member changes")
@@ -179,11 +187,18 @@ def _assess(
     found = model.assess(nodes, cluster.list_impaired())
     impacts = {name: each.impact for each in found for name in each.tables}
     lost = [name for name, impact in impacts.items() if impact.destroyed]
-    stopped = [
-        name
+    failing = {
+        name: (impact.unreadable, impact.unwritable)
         for name, impact in impacts.items()
         if (impact.unreadable or impact.unwritable) and not impact.destroyed
-    ]
+    }
+    elsewhere = [node for node in cluster.list_impaired() if node not in nodes]
+    unavailable = {
+        name
+        for each in model.assess((), elsewhere)
+        for name in each.tables
+        if failing.get(name) == (each.impact.unreadable, each.impact.unwritable)
+    }
     risky = {name for name, impact in impacts.items() if impact.at_risk and not impact.destroyed}
     local = [table for table in tables if table.name in risky and not table.items.is_global]
     known = {lag.target: lag.lag_ms for lag in lags if lag.source == region}
@@ -194,13 +209,14 @@ def _assess(
     ]
     return RegionLoss(
         region,
-        serving=tuple(sorted({table.name for table in tables}.difference(lost, stopped))),
-        stopped=tuple(sorted(stopped)),
+        serving=tuple(sorted({table.name for table in tables}.difference(lost, failing))),
+        stopped=tuple(sorted(failing.keys() - unavailable)),
         lost=tuple(sorted(lost)),
         at_risk=tuple(sorted(risky.difference(table.name for table in local))),
         unshipped=tuple(table.name for table in local),
         unshipped_ms=None if -1 in bounds else max(bounds, default=0),
         blocks_changes=cluster.blocks_changes({*nodes, *cluster.list_down()}),
+        unavailable=tuple(sorted(unavailable)),
     )
 
 

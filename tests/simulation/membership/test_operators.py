@@ -1,10 +1,17 @@
 """Random membership commands keep the properties of `operator_simulation`."""
 
 import pytest
-from scenarios.operator_simulation.properties import DISCARDED, NOT_REPAIRED, RECOPIED, UNANNOUNCED
+from scenarios.operator_simulation.properties import (
+    DEAD_END,
+    DISCARDED,
+    NOT_REPAIRED,
+    RECOPIED,
+    UNANNOUNCED,
+)
 from scenarios.operator_simulation.scenario import OperatorScenario
 
-from dynamo.membership.reconfiguration import forcing
+from dynamo.membership.own_settings import OwnSettings
+from dynamo.membership.reconfiguration import forcing, targets
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.testing.cluster.store import Violation
 from dynamo.toolkit.health import availability
@@ -24,6 +31,8 @@ BUGS = {
         NOT_REPAIRED,
         3,
     ),
+    "a leaving node cannot stay": (targets, "is_leaving", lambda *_: False, DEAD_END, 0),
+    "a node ignores commits": (OwnSettings, "follow", lambda *_: None, NOT_REPAIRED, 3),
 }
 """The patch, the property that it breaks, and a seed to try first."""
 

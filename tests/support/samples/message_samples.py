@@ -152,6 +152,7 @@ SAMPLES: list[Any] = [
     p.AcceptedBatch(p.ACCEPTED_BATCH, (4, 5)),
     p.BallotRejected(p.BALLOT_REJECTED, 4, 7),
     c.EpochMessage(c.EPOCH_MESSAGE, 0, (1, (1, "n1", "a"))),
+    c.VoteLost(c.VOTE_LOST),
     c.EpochReport(c.EPOCH_REPORT, 2, "a", (("copies from n1", b"\x00\x07\x00\x08"),), 3, False),
     c.ClientEpoch(c.CLIENT_EPOCH, 2),
     c.AdminRequest(c.ADMIN_REQUEST, 24, "leave", 1, ("n1",)),

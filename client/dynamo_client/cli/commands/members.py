@@ -190,7 +190,10 @@ def commit_join(
     region: RegionOption = "",
     workers: WorkersOption = None,
 ) -> None:
-    """Add a node. Start it with `dynamo-node run --join` first."""
+    """Add a node. Start it with `dynamo-node run --join` first.
+
+    If NEW is a member that is leaving, it stays, and the rest of that change continues.
+    """
     joiner = NewNode(node, host, zone, weight, *_parse_address(address))
     _commit(context, JoinNode(joiner, region, workers or 0), epoch, wait)
 
@@ -223,6 +226,7 @@ def commit_replace(
 
     NODE may be a node that died while joining, or any member that is not leaving. A change in
     progress starts over with NEW in place of NODE. If NEW has joined already, NODE just leaves.
+    If NEW is a member that is leaving, it stays.
     """
     successor = NewNode(node, host, zone, weight, *_parse_address(address))
     _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait)
@@ -236,7 +240,7 @@ def commit_weight(
     epoch: OnEpoch = None,
     wait: Wait = False,
 ) -> None:
-    """Change a node's share of the data."""
+    """Change a node's share of the data. A drained node can be refilled during another change."""
     _commit(context, SetWeight(node, share), epoch, wait)
 
 

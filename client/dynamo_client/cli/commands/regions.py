@@ -86,7 +86,7 @@ def evict(
     accept_loss: Annotated[
         bool,
         typer.Option(
-            "--accept-loss", help="Continue although global tables may lose acknowledged writes."
+            "--accept-loss", help="Continue although tables may lose acknowledged writes."
         ),
     ] = False,
     wait: Wait = False,

@@ -62,6 +62,7 @@ REQUIRED = (
     *(f"operator: {each}" for each in ("members", "cancel", "leave", "replace")),
     *(f"operator: force, the change {each}" for each in ("continues", "is cancelled")),
     *("nodes: scans for differences", "prescribed commands: replace"),
+    "prescribed commands: keep a leaving node",
     *(f"available calls: {kind}" for kind in CALL_KINDS),
     *(f"outages: {state} nodes" for state in FAULTS),
     *(f"calls in outages: {owners} owners" for owners in range(3)),

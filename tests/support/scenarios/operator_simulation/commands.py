@@ -7,7 +7,14 @@ from contextlib import asynccontextmanager, suppress
 
 from dynamo.errors import DynamoError
 from dynamo.messages.admin.codec import encode_command
-from dynamo.messages.admin.commands import CancelChange, LeaveNode, NewNode, ReplaceNode, SetHosts
+from dynamo.messages.admin.commands import (
+    CancelChange,
+    LeaveNode,
+    NewNode,
+    ReplaceNode,
+    SetHosts,
+    SetWeight,
+)
 from dynamo.model.workers import index_of
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.toolkit.health.diagnosis import diagnose
@@ -15,7 +22,7 @@ from dynamo_client import Database, connect
 from dynamo_client.cli.cluster_report import fetch_cluster
 from dynamo_client.cli.member_change import commit, force
 from dynamo_client.cli.member_plan import show_plan
-from scenarios.operator_simulation.properties import Properties
+from scenarios.operator_simulation.properties import NOT_REPAIRED, WRONG_REMEDY, Properties, require
 
 TIMEOUT_MS = 1000
 
@@ -24,7 +31,9 @@ class Operator:
     def __init__(self, cluster: Cluster, properties: Properties, counts: Counter[str]) -> None:
         self._cluster, self._properties, self._counts = cluster, properties, counts
         self.successors: set[str] = set()
-        """The nodes that `doctor` has had the operator start."""
+        """The nodes that `doctor` has had the operator start, keep or refill."""
+        self.has_spares = True
+        self._rng = cluster.world.rng("remedies")
 
     def list_spares(self) -> list[str]:
         return [
@@ -33,11 +42,26 @@ class Operator:
             if not (machine.is_dead or index_of(name) or name in self._cluster.topology.members)
         ]
 
-    def describe_node(self, name: str, weight: float = 1.0) -> NewNode:
+    def describe_node(self, name: str, weight: float = 1.0, host: str = "") -> NewNode:
         node = self._cluster.config.node(name)
-        return NewNode(name, name, "", weight, node.address, node.port)
+        return NewNode(name, host or name, "", weight, node.address, node.port)
 
     async def commit(self, command) -> None:
+        """If the refusal names a command, sometimes run that too."""
+        state = self._describe_state()
+        remedy = re.search("`dynamo member cancel`", await self._submit(command))
+        if remedy and self._rng.random() < 0.5:
+            self._counts["operator: remedy of a refusal"] += 1
+            refusal = await self._submit(CancelChange())
+            is_accepted = not refusal or state != self._describe_state()
+            require(is_accepted, WRONG_REMEDY, f"{remedy[0]} after {command}: {refusal}")
+
+    def _describe_state(self) -> list[tuple[str, int]]:
+        processes = {name: self._cluster.accepting(name) for name in self._cluster.machines}
+        return [(name, each.core.epoch) for name, each in processes.items() if each]
+
+    async def _submit(self, command) -> str:
+        """Return the text of a node's refusal, if any."""
         with suppress(DynamoError):
             async with self._connect() as db:
                 if not isinstance(command, CancelChange):
@@ -46,6 +70,8 @@ class Operator:
                     self._properties.may_lose |= self._find_tables(plan.notes, "every copy")
                 result = await commit(db, *encode_command(command), None, False)
                 self._note(command.action, result.json["verdict"], result.json["text"])
+                return result.json["text"] if result.json["verdict"] == "refused" else ""
+        return ""
 
     async def force(self, names: Sequence[str]) -> None:
         with suppress(DynamoError):
@@ -71,12 +97,20 @@ class Operator:
             return [repr(error)]
         # Simulated nodes do not report their hosts' vitals, like those of an old release.
         found = [at for check, at in findings if at.severity != "note" and check != "versions"]
+        notes = [at for _, at in findings if at.severity == "note"]
+        if not self.has_spares:
+            found = [at for at in notes if "without a spare" in at.problem] + found
+        for _, finding in findings:  # Every ring here is the result of the operator's commits.
+            is_undoing = re.search(r"commit (hosts \w+=|weight)", finding.remedy)
+            require(not is_undoing or "spare" in finding.problem, NOT_REPAIRED, str(finding))
         return [f"{at.problem}: {at.remedy}" for at in found if "table alter" not in at.remedy]
 
     async def follow(self, problems: list[str]) -> None:
         """Run the commands of the first problem that has any."""
         self._cluster.world.note(f"doctor: {problems}")
         prescriptions = (re.findall(r"`dynamo member (?:commit )?(.+?)`", at) for at in problems)
+        if not self.has_spares:
+            prescriptions = ([words for words in at if "NEW" not in words] for at in prescriptions)
         for words in next(filter(None, prescriptions), []):
             self._counts[f"prescribed commands: {words.split()[0]}"] += 1
             match words.split():
@@ -88,6 +122,13 @@ class Operator:
                     await self.commit(LeaveNode(name))
                 case ["replace", name, "NEW", *_]:
                     await self._replace(name)
+                case ["replace", name, leaver, *_]:
+                    self.successors.add(leaver)
+                    self._counts["prescribed commands: keep a leaving node"] += 1
+                    await self.commit(ReplaceNode(name, self.describe_node(leaver)))
+                case ["weight", name, weight]:
+                    self.successors.add(name)
+                    await self.commit(SetWeight(name, float(weight)))
                 case ["hosts"]:
                     await self.commit(SetHosts(()))
                 case _:

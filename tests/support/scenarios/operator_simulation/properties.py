@@ -4,6 +4,8 @@
 2. The losses, rewinds and ended streams are among those that the dry runs announced.
 3. A partition that has been copied is not copied again from the start.
 4. The commands that `doctor` prescribes make it green, and undo nothing that was committed.
+5. They need no spare machine if the surviving members suffice for N.
+6. A command that a refusal names is accepted.
 """
 
 from collections import defaultdict
@@ -14,6 +16,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.kv import ReplicaScan
 from dynamo.model.cursors import decode_cursor
 from dynamo.model.keys import partition_of_key, register_key
+from dynamo.model.workers import count_nodes
 from dynamo.repair.handoff.transfers import Transfers
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor
 from dynamo.testing.cluster.cluster import Cluster
@@ -25,6 +28,7 @@ DISCARDED, UNANNOUNCED, RECOPIED, NOT_REPAIRED = (
     "repeated copy",
     "wrong prescription",
 )
+DEAD_END, WRONG_REMEDY = "dead end", "refused remedy"
 
 
 def require(condition: object, property: str, detail: str) -> None:
@@ -99,6 +103,19 @@ class Properties:
         is_stuck = history is not None and decode_cursor(cursor).epoch < history.previous_since
         is_expected = is_gone or is_stuck or table in self.may_end
         require(is_expected, UNANNOUNCED, f"the stream of {table} ended: {error}")
+
+    def has_enough_survivors(self) -> bool:
+        """Return whether N members are alive, even if some are leaving or drained."""
+        cluster = self._cluster
+        alive = [name for name in cluster.topology.members if not cluster.machines[name].is_dead]
+        return count_nodes(alive) >= max(table.n for table in self._tables.values())
+
+    def check_way_out(self, reserves: set[str], problems: list[str]) -> None:
+        """`reserves` are the leaving or drained nodes that were brought back."""
+        require(not problems, DEAD_END, f"without a spare, doctor still reports {problems}")
+        ring = self._cluster.topology.ring
+        is_needed = not reserves or ring.holders == ring.n_max
+        require(is_needed, NOT_REPAIRED, f"{reserves} had to stay, although the others suffice")
 
     def check_repair(self, committed: Topology, successors: set[str], problems: list[str]) -> None:
         """`successors` are the nodes that took the places of dead ones."""

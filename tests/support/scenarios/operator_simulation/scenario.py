@@ -33,6 +33,7 @@ from dynamo_client import CursorTooOld, Database, Unavailable, connect
 from dynamo_client.cli import member_change
 from scenarios.operator_simulation.commands import Operator
 from scenarios.operator_simulation.properties import UNANNOUNCED, Properties, require
+from scenarios.operator_simulation.start_settings import report_start_settings
 from scenarios.rewind_simulation import insist
 
 TABLES = (
@@ -59,9 +60,16 @@ SCAN_MS = 500
 """Each page of a copy takes up to this long, so that commands find changes half done."""
 
 
+def is_shrinking(seed: int) -> bool:
+    """Return whether a seed begins with the failures that leave an operator the fewest choices."""
+    return seed % 9 in (0, 7, 8)
+
+
 def draw_shape(seed: int) -> ScenarioConfig:
     rng = Random(f"{seed} operators")
     nodes, spares, workers = rng.choice([(3, 3, 1), (3, 4, 1), (4, 3, 1), (5, 2, 1), (3, 2, 2)])
+    if is_shrinking(seed):
+        nodes, spares, workers = rng.choice([(4, 1, 1), (5, 1, 1), (5, 1, 1), (6, 1, 1), (4, 1, 2)])
     return ScenarioConfig(
         nodes=nodes,
         spares=spares,
@@ -83,6 +91,8 @@ class OperatorScenario:
         self._delivered = {table.name: set() for table in self._cluster.config.tables}
         """By table, while its stream runs."""
         self._is_writing = True
+        self._is_shrinking = is_shrinking(seed)
+        self._choices = self.simulation.world.rng("operator's resources")
 
     def run(self) -> None:
         """Raises Violation, or TimeoutError if the cluster never recovers."""
@@ -90,6 +100,7 @@ class OperatorScenario:
             for module, name, ms in SHORTER_WAITS:
                 patch.setattr(module, name, ms)
             self._slow_down_copies(patch)
+            report_start_settings(self._cluster, patch)
             self._properties.watch_transfers(patch)
             try:
                 self.simulation.run(self._run)
@@ -105,8 +116,11 @@ class OperatorScenario:
                 consumers.append(tasks.create_task(self._consume(name, changes)))
                 await asyncio.gather(*(self._put(db, name, f"first{at}") for at in range(16)))
                 tasks.create_task(self._write(db, name))
-            await self._commit_list()
-            for _ in range(STEPS):
+            if self._is_shrinking:
+                await self._shrink_and_lose_hosts()
+            else:
+                await self._commit_list()
+            for _ in range(self._choices.randint(0, 2) if self._is_shrinking else STEPS):
                 await simulation.passing(self._rng.uniform(0, self._rng.choice((100, 1000, 2500))))
                 await self._draw_step()()
             self._is_writing = False
@@ -134,7 +148,11 @@ class OperatorScenario:
         names = rng.choice(([*members, *spares], rng.sample(known, rng.randint(3, len(known)))))
         nodes = [
             ListedNode(
-                self._operator.describe_node(name, rng.choice((1.0,) * 6 + (2.0, 0.0))),
+                self._operator.describe_node(
+                    name,
+                    rng.choice((1.0,) * 6 + (2.0, 0.0)),
+                    self._choices.choice((name, name, f"{name}-renamed")),
+                ),
                 workers=rng.randint(1, config.node(name).workers),
             )
             for name in names
@@ -166,6 +184,23 @@ class OperatorScenario:
 
     # Faults
 
+    async def _shrink_and_lose_hosts(self) -> None:
+        """Remove, replace or drain some nodes, and lose others before the data has moved."""
+        rng, operator = self._choices, self._operator
+        members = [*one_per_node(self._cluster.topology.members)]
+        retired = rng.sample(members, rng.randint(1, len(members) - 3))
+        staying = [name for name in members if name not in retired]
+        staying += operator.list_spares()[: rng.choice((0, 0, 1))]
+        drained = [name for name in retired if rng.random() < 0.3]
+        nodes = [ListedNode(operator.describe_node(name)) for name in staying]
+        nodes += [ListedNode(operator.describe_node(name, 0.0)) for name in drained]
+        await operator.commit(SetMembers((*nodes,), (*sorted({*retired} - {*drained}),)))
+        await self.simulation.passing(rng.uniform(0, 300))
+        for node in rng.sample(staying, min(rng.choice((1, 2, 2)), len(members) - 3)):
+            for machine in self._select_victim(node, loses_disk=True):
+                machine.kill()
+                machine.die()
+
     async def _reboot(self) -> None:
         away_ms = self._rng.uniform(200, 3000)
         for machine in self._choose_victim(loses_disk=False):
@@ -184,8 +219,11 @@ class OperatorScenario:
                     self.simulation.world.at(300, machine.start)
 
     def _choose_victim(self, *, loses_disk: bool) -> list:
-        """Return the workers of one node."""
         node = node_of(self._rng.choice(self._cluster.topology.members))
+        return self._select_victim(node, loses_disk=loses_disk)
+
+    def _select_victim(self, node: str, *, loses_disk: bool) -> list:
+        """Return a node's workers, and note the fault."""
         machines = [at for name, at in self._cluster.machines.items() if node_of(name) == node]
         self._properties.note_fault([at.name for at in machines], loses_disk=loses_disk)
         self.counts[f"operator's faults: {'death' if loses_disk else 'reboot'}"] += 1
@@ -244,12 +282,16 @@ class OperatorScenario:
             machine.start()
         await self._settle()
         committed = self._cluster.topology
+        if self._properties.has_enough_survivors() and self._choices.random() < 0.7:
+            self._operator.has_spares = False
         for _ in range(DOCTOR_ROUNDS):
             if not (problems := await self._list_problems()):
                 break
             await self._operator.follow(problems)
             await self._settle()
         problems = await self._list_problems()
+        if not self._operator.has_spares:
+            self._properties.check_way_out(self._operator.successors, problems)
         self._properties.check_repair(committed, self._operator.successors, problems)
 
     async def _list_problems(self) -> list[str]:

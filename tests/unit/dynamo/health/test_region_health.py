@@ -159,3 +159,10 @@ def test_a_node_is_ready_by_the_nodes_of_its_own_region():
     assert is_table_available(cart, cluster.rings, isolated)
     assert not is_table_available(stock, cluster.rings, isolated)
     assert not is_table_available(cart, cluster.rings, scattered)
+
+
+def test_a_table_that_other_nodes_have_stopped_is_not_blamed_on_a_region():
+    notes = TableConfig("notes", TableId(6), r=1, w=1, regions="us:1")
+    losses = report_regions(build_cluster(notes, HALVES, down="eu us3")).losses
+    (loss,) = [each for each in losses if each.region == "eu"]
+    assert (loss.stopped, loss.unavailable, loss.serving) == (("halves",), ("notes",), ())

@@ -197,17 +197,44 @@ async def test_a_wait_fails_after_a_cancel(monkeypatch):
             assert (result.status, "cancelled" in result.notes[0]) == (1, True)
 
 
-async def test_doctors_command_restores_a_lost_zone():
+async def test_doctor_prescribes_a_zone_only_if_it_is_newer_than_the_last_commit():
     async def find_commands():
         _, report = await run(cluster, "doctor")
-        return re.findall("`dynamo (member commit hosts n[^`]+)`", json.dumps(report))
+        return re.findall("`dynamo (member commit (?:hosts|weight) n[^`]+)`", json.dumps(report))
+
+    def start_with(zone):
+        settings = candidates.describe_node(replace(NODES[3], zone=zone))
+        cluster.node("n4").core.own_settings.configure(settings)
 
     async with LocalCluster(config=CONFIG) as cluster:
-        await run(cluster, "member", "commit", "hosts", "n4=/n4", "--wait")
+        await run(cluster, "member", "commit", "hosts", "n4=b/n4", "--wait")
+        await run(cluster, "member", "commit", "weight", "n4", 2, "--wait")
+        assert await find_commands() == []
+        start_with("c")
+        assert await find_commands() == ["member commit hosts n4=c/n4"]
+        start_with("a")
         (command,) = await find_commands()
         await run(cluster, *shlex.split(command), "--wait")
         assert cluster.node("n1").core.topology.ring.members[3].zone == "a"
         assert await find_commands() == []
+
+
+async def test_a_file_keeps_a_leaver_only_if_the_others_are_too_few(tmp_path, monkeypatch):
+    monkeypatch.setattr(RingChange, "may_finish", lambda *_: False)
+    file = tmp_path / "cluster.yml"
+    async with LocalCluster(config=CONFIG) as cluster, connect(cluster.seeds) as db:
+        n1, n2, _, n4 = cluster.config.nodes
+        await member_change.commit(db, "leave", ["n4"], None, False)
+        file.write_text(render(cluster.config))
+        with pytest.raises(InvalidRequest, match="n4 is leaving") as refusal:
+            await commit_file(db, file, (), None, False)
+        status, _ = await run(cluster, *str(refusal.value).split("`")[1].split()[1:])
+        assert (status, cluster.node("n1").core.topology.rings.both[-1].holders) == (0, 4)
+        await db.tables()
+        await member_change.commit(db, "leave", ["n4"], None, False)
+        await cluster.stop("n3")
+        file.write_text(render(replace(cluster.config, nodes=(n1, n2, n4))))
+        assert (await commit_file(db, file, ["n3"], None, False)).status == 0
 
 
 async def test_a_waiting_node_supplies_its_settings_and_is_awaited(monkeypatch):
