@@ -337,7 +337,38 @@ async def wait_for_completion(db: Database) -> int:
                 reported_s = time.monotonic()
                 print_text((), [*_format_progress(change), *unreachable])
             await asyncio.sleep(POLL_S)
-    return max(int(node.get("ring_epoch", 0)) for node in nodes.values())
+    epoch = max(int(node.get("ring_epoch", 0)) for node in nodes.values())
+    await _wait_until_adopted(db, nodes, epoch)
+    return epoch
+
+
+async def _wait_until_adopted(db: Database, nodes: dict[str, dict[str, Any]], epoch: int) -> None:
+    """Wait until the running members that stay have `epoch`. Raises Unavailable if none gets it.
+
+    The old members decide the final epoch, so at first only leaving ones may know it.
+    """
+    deadline_s = time.monotonic() + SILENCE_S
+    while True:
+        if db.ring().epoch < epoch:
+            with suppress(DynamoError):
+                await db.tables()  # It fetches the ring.
+        members = db.ring().names
+        epochs = {name: nodes.get(name, {}).get("ring_epoch", 0) for name in members}
+        down = db._require_router().links.unreachable()
+        behind = [name for name in members if epochs[name] < epoch]
+        awaited = [name for name in behind if epochs[name] or name not in down]
+        is_known = db.ring().epoch >= epoch and len(behind) < len(members)
+        if is_known and not awaited:
+            return
+        if time.monotonic() >= deadline_s:
+            break
+        await asyncio.sleep(POLL_S)
+        nodes = await _fetch_nodes(db)
+    remedy = "keep the removed nodes running, and check `dynamo status`"
+    if not is_known:
+        problem = f"no remaining member has confirmed epoch {epoch}, which ends the change"
+        raise Failure(Code.NOT_SERVING, f"{problem}; {remedy}").error()
+    print_text((), [f"warning: epoch {epoch} is not confirmed by {', '.join(awaited)}; {remedy}"])
 
 
 async def _list_settling(db: Database) -> list[str]:

@@ -7,8 +7,8 @@ Invariant: the final epoch is proposed only when, for every moving partition and
      R = 1 table must not block the replacement of a dead node.
   2. Every new owner has then copied N - W + 1 old owners, so it has all acknowledged writes.
      If the number of owners changes, the remaining owners copy too (`ring.joint.must_copy`).
-  3. No leaving member has a hint, which may be one of a write's W copies. A leaving member that
-     stays unreachable is treated as a lost disk.
+  3. Every leaving member has delivered or handed over its hints, which may be among a write's W
+     copies. A leaving member that stays unreachable is treated as a lost disk.
 
     epoch e        e + 1 (joint)                        e + 2
     old ring ──▶   holding ──▶ copying ──▶ ready ──▶    new ring

@@ -35,7 +35,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import find_nearest_owners
 from dynamo.model.keys import HINT_PREFIX, partition_bounds, partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
-from dynamo.model.workers import count_nodes
+from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
@@ -105,6 +105,8 @@ class HintStore:
         self._to_readdress = [] if rings.never_changed else sorted(self._usage)
         """Owners whose hints may be for items that they no longer own."""
         self._readdress_after = ItemKey(b"")
+        self._handovers: dict[NodeId, bool] = {}
+        """The owners without a new hint since their handover began, and whether it has ended."""
 
     def kept(self) -> dict[NodeId, HintUsage]:
         """Return the usage of each owner that has hints."""
@@ -118,13 +120,24 @@ class HintStore:
         return sum(usage.hints for usage in self._usage.values())
 
     def owed(self) -> int:
-        """Return the number of hints to deliver before this node may leave.
-
-        Hints for other leaving nodes do not count once they are copied for the new owners.
-        """
+        """Return the number of hints to deliver or hand over before this node may leave."""
         if self._to_readdress:
             return self.count()
-        return sum(usage.hints for node, usage in self._usage.items() if node not in self._leaving)
+        return sum(self._usage[owner].hints for owner in self.list_owed())
+
+    def list_owed(self) -> list[NodeId]:
+        """Return the owners of those hints. A leaving node's are copied for the new owners."""
+        owners = sorted(self._usage.keys() - {*self._leaving})
+        return [owner for owner in owners if not self._handovers.get(owner)]
+
+    def begin_handover(self, owner: NodeId) -> None:
+        """Call before copying an owner's hints to members that stay (`leaver`)."""
+        self._handovers[owner] = False
+
+    def finish_handover(self, owner: NodeId) -> None:
+        """Stop owing an owner's hints, unless one has been stored since `begin_handover`."""
+        if owner in self._handovers:
+            self._handovers[owner] = True
 
     def keep(self, source: Source, message: HintPut, now_ms: float) -> list[Effect]:
         """Store a coordinator's hint, to be acknowledged when it is durable."""
@@ -155,6 +168,7 @@ class HintStore:
         if bounded and growth > 0 and self.bytes_held() + growth > self._bytes_max:
             return False
         self._store.put(store_key, merged, token)
+        self._handovers.pop(hint.owner, None)
         self._adjust_usage(hint.owner, 0 if stored is not None else 1, growth)
         self._metrics.hints_kept += 1
         if (due := find_hint_due(merged)) is not None:
@@ -283,6 +297,26 @@ class HintStore:
                 if hint.owner in owners:
                     return [node for node in owners if node != hint.owner], table.w - 1
         return [], 0
+
+    def list_successors(self, hint: Hint) -> tuple[list[NodeId], int]:
+        """Return the members that may take over a hint, fallbacks first, and how many must.
+
+        They stay, and are in its owner's region. W nodes are needed, or all if there are fewer.
+        """
+        table = self._tables.get(table_of_key(hint.key))
+        if table is None:
+            return [], 0
+        rings = self._rings
+        partition = partition_of_key(hint.key)
+        region = rings.region_of(hint.owner)
+        members = (
+            *rings.non_owners(partition, table.placement),
+            *rings.owners(partition, table.placement),
+        )
+        neighbours = rings.members_in(() if region is None else (region.slot,))
+        staying = {*neighbours}.difference(self._leaving)
+        others = [at for at in members if at in staying and node_of(at) != node_of(hint.owner)]
+        return others, min(count_needed(table, table.w), max(count_nodes(others), 1))
 
     def drop(self, hint: Hint) -> None:
         """Delete a hint of a dropped table."""

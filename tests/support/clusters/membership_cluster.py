@@ -42,13 +42,19 @@ class MembershipCluster(InMemoryCluster):
         sloppy: bool = True,
         old_release: tuple[NodeId, ...] = (),
         workers: int = 1,
+        zones: str = "",
         **timing: int,
     ) -> None:
         defaults = builtin(founding)
         config = replace(
             defaults,
             nodes=tuple(
-                replace(node, workers=workers, port=node.port + at * (workers - 1))
+                replace(
+                    node,
+                    workers=workers,
+                    port=node.port + at * (workers - 1),
+                    zone=zones[at : at + 1],
+                )
                 for at, node in enumerate(defaults.nodes)
             ),
             partitions=partitions,
