@@ -114,6 +114,7 @@ V_DIFFERENCE_SCANS: Final = 17  # link: a new owner asks only for what it lacks 
 V_FORCE_VIEWS: Final = 17  # cluster: `force` carries its dry run's view, and may amend a change
 V_RING_HISTORY: Final = 17  # cluster: epochs carry their history, and reports name open streams
 
+V_FOUNDING_FACTS: Final = 18  # link: a node tells a client what its fingerprint covers
 V_MERGEABLE_PUTS: Final = 18  # both: a merge function raises the sibling limit
 V_PARTIAL_READS: Final = 18  # both: tables and reads have a PR, and queries read hints
 V_CHANGE_OUTLIVES_EVICTION: Final = 18  # cluster: a ring change can continue after an eviction

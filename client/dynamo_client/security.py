@@ -31,7 +31,7 @@ from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, ve
 from dynamo.util.builtin_types import is_integer
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.router import NO_NODE, Router
+from dynamo_client._cluster.router import Router
 from dynamo_client._requests.arguments import as_key, as_list
 
 TIMEOUT_MS = 5000
@@ -293,7 +293,8 @@ class Security:
 
         A gateway's requests all wait for such a read, so it must not depend on one node.
         """
-        router, error = self._router, NO_NODE.error()
+        router = self._router
+        error = router.explain_no_node().error()
         deadline_ms = router.calls.now_ms() + TIMEOUT_MS
         asked: dict[asyncio.Task[dict[str, Any]], NodeId] = {}
         failed: list[NodeId] = []
@@ -335,7 +336,8 @@ class Security:
 
     async def _ask_any(self, kind: int, *body: object) -> PolicyResponse:
         """Ask the nodes in turn. An attempt fails only once its node can no longer start it."""
-        router, error = self._router, NO_NODE.error()
+        router = self._router
+        error = router.explain_no_node().error()
         deadline_ms = router.calls.now_ms() + TIMEOUT_MS
         tried: list[NodeId] = []
         while router.calls.now_ms() < deadline_ms:

@@ -11,6 +11,7 @@ See design/backups.md#clones-and-shared-locations.
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import astuple
 from typing import NamedTuple
 
 import msgspec
@@ -24,7 +25,7 @@ from dynamo.messages.registry import Message
 from dynamo.model.cluster_time import ClockReading
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MIN, V_FOUNDING_FACTS
 from dynamo.repair.recovery import lineage
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
 from dynamo.repair.recovery.rollback_detection import (
@@ -163,6 +164,9 @@ class Handshake:
             return hello
         if theirs.role == "node":
             return hello._replace(mark=core.marks.get_witnessed(theirs.name))
+        if theirs.version_max >= V_FOUNDING_FACTS:
+            limits = astuple(core.config.founding_limits or core.config.limits)
+            hello = hello._replace(partitions=core.config.partitions, founding_limits=limits)
         fingerprint = choose_fingerprint(core, theirs.version_max)
         return hello._replace(cluster=fingerprint, version_min=PROTOCOL_MIN, boot_history=())
 

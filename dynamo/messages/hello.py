@@ -88,6 +88,8 @@ class Hello(NamedTuple):
     authorization: str = ""
     layout: str = ""
     """These three let a starting node compare its settings with those of a running one."""
+    partitions: int = 0
+    """To a client, with `founding_limits`: they let it say why two fingerprints differ."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"

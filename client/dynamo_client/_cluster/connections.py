@@ -94,6 +94,8 @@ class ConnectionPool:
         self.on_time: Callable[[NodeId, int], None] = lambda *_: None
         """Called with each confirmed cluster time that a node reports."""
         self._clones = CloneGuard()
+        self._last_hello: Hello | None = None
+        """That of a node with the expected fingerprint."""
         self._slow: set[Peer] = set()
         self._changed = asyncio.Event()
         self._epoch = 0
@@ -352,21 +354,34 @@ class ConnectionPool:
         if hello is not None and (seed := Seed(host, port)) in self.seeds:
             self.seed_clusters[seed] = hello.cluster
         if hello is not None and hello.cluster != self.cluster:
-            raise WrongCluster(
-                f"{hello.name} belongs to cluster {hello.cluster.hex()}, not {self.cluster.hex()}; "
-                "check the seeds"
-            )
+            raise WrongCluster(self._explain_other_cluster(hello))
         if isinstance(link.tag, Peer) and link.tag.link is not None:
             if link.tag.link is link:
                 link.tag.route = host, port
             return link.tag
         raise ConnectionError(link.reason or "the node closed the connection")
 
+    def _explain_other_cluster(self, other: Hello) -> str:
+        problem = f"{other.name} belongs to cluster {other.cluster.hex()}, not {self.cluster.hex()}"
+        ours = self._last_hello
+        if ours is None or ours.cluster != self.cluster:
+            return f"{problem}; check the seeds"
+        if not (ours.partitions and other.partitions):
+            difference = "its id, its number of partitions or its founding limits differ"
+        elif other.partitions != ours.partitions:
+            difference = f"it has {other.partitions} partitions instead of {ours.partitions}"
+        elif other.founding_limits != ours.founding_limits:
+            difference = "it was founded with other limits"
+        else:
+            difference = "it has another cluster id"
+        return f"{problem}: {difference}; check the seeds, or restart this client to use it"
+
     def _on_open(self, link: Link, hello: Hello) -> None:
         if self.cluster and hello.cluster != self.cluster:
             link.close("this client expects another cluster")
             return
         self.cluster = hello.cluster
+        self._last_hello = hello
         if reason := self._clones.admit(hello, link.address, [*self.collect_hellos().values()]):
             link.close(reason)
             return

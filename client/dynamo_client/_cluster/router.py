@@ -49,7 +49,8 @@ FIT_CANDIDATES, FIT_WAIT_MS = 3, 50.0
 """How many nodes `pick_fit` probes at most, and how long it waits before it tries the next."""
 WAN_ROUND_TRIPS = 3
 """The most that a request needs without faults: to its coordinator, and two phases from there."""
-NO_NODE = Failure(Code.NOT_SERVING, "no node is reachable; check that the cluster is up")
+CAUSES_SHOWN = 3
+"""How many members an error names when none is reachable."""
 
 
 class Router:
@@ -233,6 +234,11 @@ class Router:
         now_ms = self.calls.now_ms()
         responsive = [peer for peer in linked if not peer.is_suspect(now_ms)]
         return min(responsive or linked, key=lambda peer: peer.in_flight, default=None)
+
+    def explain_no_node(self, problem: str = "no node is reachable") -> Failure:
+        """Return the failure of a request that found no node, with what the last dials found."""
+        causes = describe_unreachable([*self.links.peers.values()])[:CAUSES_SHOWN]
+        return Failure(Code.NOT_SERVING, problem, causes=causes)
 
     def has_embedded_store(self) -> bool:
         """Return whether the client is linked to a node that runs inside an application."""

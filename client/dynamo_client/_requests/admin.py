@@ -45,7 +45,7 @@ from dynamo.transactions.errors import TableExists
 from dynamo.util.builtin_types import is_number, to_builtin
 from dynamo.wire.frames import pack_message
 from dynamo_client._cluster.direct_call import DirectCall
-from dynamo_client._cluster.router import NO_NODE, Router
+from dynamo_client._cluster.router import Router
 from dynamo_client._requests.codec_checks import name_format
 
 MEMBER_ATTEMPT_MS = 1000.0
@@ -62,7 +62,7 @@ async def send_command(
         raise InvalidRequest(f"invalid arguments for `{action}`: {fields!r}: {error}") from None
     peer, now_ms = await router.pick_fit(), router.calls.now_ms()
     if peer is None:
-        raise NO_NODE.error()
+        raise router.explain_no_node().error()
     kinds, body = (ADMIN_REQUEST, ADMIN_RESPONSE), (action, epoch, fields)
     # Paxos refuses a late copy by its epoch, even at a node that has missed the later epochs.
     is_repeatable = action not in FORCING_ACTIONS

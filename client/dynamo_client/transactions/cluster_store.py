@@ -8,7 +8,7 @@ from random import Random
 from typing import Any, Protocol
 
 from dynamo.config import TableConfig
-from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
+from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.rewinds import Rewinds
@@ -116,7 +116,7 @@ class ClusterStore(RetryingStore):
             if self._protocol < V_NODE_TRANSACTIONS and self.now_ms() >= self._protocol_due_ms:
                 await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
         if not self._protocol:
-            raise Failure(Code.NOT_SERVING, "no node reported its version; retry").error()
+            raise self._router.explain_no_node("no node reported its version; retry").error()
         return self._protocol
 
     async def require_support(self) -> None:
@@ -142,7 +142,7 @@ class ClusterStore(RetryingStore):
             if not is_certain and name not in self._router.view.by_name:
                 if not (left_ms := choose_step_ms(0)):
                     problem = f"too few nodes replied to tell whether the table {name} exists"
-                    raise Failure(Code.NOT_SERVING, f"{problem}; retry").error()
+                    raise self._router.explain_no_node(f"{problem}; retry").error()
                 await self._lookup.refresh_from_majority(left_ms)
         return self._find_current_id(name)
 

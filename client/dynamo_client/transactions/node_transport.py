@@ -83,7 +83,7 @@ class NodeTransport:
                 peer = await self._router.pick_fit(lambda more: self._pick(request, tried + more))
             try:
                 if peer is None:
-                    raise Failure(Code.NOT_SERVING, "no node is reachable").error()
+                    raise self._router.explain_no_node().error()
                 tried.append(peer.node)
                 return unpack_reply(*await self._send(peer, request, body, deadline_ms), reply_type)
             except Unavailable as error:
