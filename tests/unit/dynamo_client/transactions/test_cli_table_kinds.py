@@ -26,7 +26,8 @@ from dynamo.config import builtin
 from dynamo_client import sync
 from dynamo_client.cli import app
 from dynamo_client.cli.output import format_context
-from dynamo_client.transfer.progress import Progress
+from dynamo_client.transfer.export_files import JsonLinesWriter
+from dynamo_client.transfer.rows import Row
 from dynamo_ddb.gateway import Listener
 from dynamo_ddb.threaded import ThreadedGateway
 from dynamo_node.local.threaded import ThreadedCluster
@@ -333,15 +334,18 @@ def test_a_transactional_table_from_creation_to_its_drop(site: Site, tmp_path: P
 def test_an_export_resumes_only_in_the_same_order(
     site: Site, orders: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, extension: str
 ) -> None:
-    def stop_at_two(progress: Progress) -> None:
-        progress.count += 1
-        if progress.count == 2:
+    def stop_at_two(writer: JsonLinesWriter, row: Row) -> None:
+        if len(written) == 2:
             raise OSError(28, "No space left on device")
+        written.append(row)
+        write(writer, row)
 
+    write = JsonLinesWriter.write
+    written: list[Row] = []
     whole, file = tmp_path / f"whole.{extension}", tmp_path / f"resumed.{extension}"
     site.run(f"export {orders} {whole}")
     with monkeypatch.context() as patch:
-        patch.setattr(Progress, "add", stop_at_two)
+        patch.setattr(JsonLinesWriter, "write", stop_at_two)
         assert "--resume" in site.run(f"export {orders} {file}", status=2).stderr
     order = Path(f"{file}.partial.order")
     saved = order.read_text()
