@@ -21,7 +21,7 @@ def find_ttl_errors(writes: Iterable[object]) -> dict[int, InvalidRequest]:
     """Return the errors by position, in ascending order."""
     ttls = [*map(attrgetter("ttl"), writes)]
     errors: dict[int, InvalidRequest] = {}
-    if {*map(type, ttls)} == {NoneType}:  # the usual case needs no loop
+    if {*map(type, ttls)} <= {NoneType, str}:  # the usual cases need no loop
         return errors
     for position, ttl in enumerate(ttls):
         if ttl is not None and (isinstance(ttl, timedelta) or is_number(ttl)):
