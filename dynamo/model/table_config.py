@@ -145,6 +145,11 @@ class TableConfig:
         return self.sloppy and not self.is_strong
 
     @property
+    def allows_partial_reads(self) -> bool:
+        """Whether its reads may succeed with fewer than R owners and no hint."""
+        return self.pr is not None and self.pr < self.r
+
+    @property
     def is_settling(self) -> bool:
         """Whether it was altered and its owners are not yet in sync."""
         return False

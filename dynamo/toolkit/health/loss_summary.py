@@ -8,7 +8,14 @@ from dynamo.toolkit.health.losses import INDEXES, Domain, Impact, Loss, TableImp
 NAMES_SHOWN = 6
 
 Effect = Literal[
-    "data lost", "writes at risk", "one copy left", "unavailable", "read-only", "unreadable"
+    "data lost",
+    "writes at risk",
+    "one copy left",
+    "unavailable",
+    "read-only",
+    "unreadable",
+    "items read as missing",
+    "partial reads",
 ]
 
 
@@ -115,7 +122,7 @@ def _list_effects(impacts: Sequence[TableImpact]) -> tuple[TableEffect, ...]:
 
 def _classify(impact: Impact) -> list[tuple[Effect, int]]:
     """Return the effects, without those that a worse one implies."""
-    unreadable, unwritable, at_risk, destroyed, one_copy = impact
+    unreadable, unwritable, at_risk, destroyed, one_copy, partial, ownerless = impact
     effects: list[tuple[Effect, int]] = [("data lost", destroyed)] if destroyed else []
     if at_risk > destroyed:
         effects.append(("writes at risk", at_risk))
@@ -127,6 +134,10 @@ def _classify(impact: Impact) -> list[tuple[Effect, int]]:
         effects.append(("read-only", unwritable))
     if unreadable > max(unwritable, destroyed):
         effects.append(("unreadable", unreadable))
+    if ownerless > destroyed:
+        effects.append(("items read as missing", ownerless))
+    if partial > ownerless:
+        effects.append(("partial reads", partial))
     return effects
 
 

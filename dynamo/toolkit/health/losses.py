@@ -6,6 +6,9 @@ distinct quorums and hardly on the number of tables or partitions.
 A local table has one quorum in each of its regions. It is available while any of them is, because
 clients fail over, and a write is at risk in the region that acknowledged it.
 
+Fallback nodes count towards W, and towards the part of R that exceeds the table's PR. Hints are
+left out, because they cover only the items that were written during the outage.
+
 A transactional table gets the worst result of its internal tables. That can overstate the damage,
 because it uses only some partitions of the shared tables. But listing tables, and transactions
 across tables, need all of them.
@@ -54,6 +57,10 @@ class Impact(NamedTuple):
     """Every replica is lost."""
     one_copy: int = 0
     """An acknowledged write may be left with one copy, because a survivor has not caught up."""
+    partial: int = 0
+    """Reads succeed with fewer than R owners, so they may miss writes."""
+    ownerless: int = 0
+    """Reads succeed without any owner, so stored items read as missing. Part of `partial`."""
 
 
 class TableImpact(NamedTuple):
@@ -88,6 +95,13 @@ class UserTable(NamedTuple):
         return self.items, *self.dependencies.values()
 
 
+class _PartialQuorum(NamedTuple):
+    """What a read needs if too few owners are left for R."""
+
+    nodes: int
+    owners: int
+
+
 class _Quorums(NamedTuple):
     groups: tuple[Placement, ...]
     """The sets of owners that serve requests on their own."""
@@ -97,6 +111,8 @@ class _Quorums(NamedTuple):
     w: int
     w_least: int
     uses_fallbacks: bool
+    partial: _PartialQuorum | None
+    """None unless PR is below R."""
     behind: tuple[tuple[str, int], ...]
     """Members, each with the partitions in which it may lack writes."""
 
@@ -205,7 +221,7 @@ class LossModel:
             if any(worst):
                 groups.setdefault((worst, through), []).extend(names)
         found = [TableImpact(tuple(sorted(names)), *key) for key, names in groups.items()]
-        return tuple(sorted(found, key=lambda each: each.impact[3::-1], reverse=True))
+        return tuple(sorted(found, key=_rank_severity, reverse=True))
 
     def count_unavailable(
         self, absences: Collection[set[str]], *, is_write: bool
@@ -231,32 +247,40 @@ class LossModel:
         # Until a change ends, only the old owners and the smaller N are sure to have the data.
         everywhere = self._find_owners(0, quorums.established)
         at_risk = destroyed = _select(everywhere, lost, everywhere.n)
+        partial = ownerless = 0
         for group in quorums.groups:
             reads, writes = self._find_unavailable(quorums, group, absent)
             unreadable, unwritable = unreadable & reads, unwritable & writes
+            if quorums.partial:
+                partial |= self._find_short(group, absent, quorums.r) & ~reads
+                ownerless |= self._find_short(group, absent, 1) & ~reads
             owners = self._find_owners(0, intersect(group, quorums.established) or group)
             at_risk |= _select(owners, lost, min(quorums.w_least, owners.n))
         one_copy = _find_single_copies(everywhere, quorums, lost, absent) & ~at_risk
-        masks = unreadable, unwritable, at_risk, destroyed, one_copy
+        masks = unreadable, unwritable, at_risk, destroyed, one_copy, partial, ownerless
         return Impact(*(each.bit_count() for each in masks))
 
     def _find_unavailable(
         self, quorums: _Quorums, group: Placement, absent: set[str]
     ) -> tuple[int, int]:
         """Return the partitions in which one group of owners has no read and no write quorum."""
-        unreadable = unwritable = 0
-        is_sloppy = quorums.uses_fallbacks and self._counts_fallbacks
-        if is_sloppy:
-            members = {node for ring in self._rings for node in list_candidates(ring, group)}
-            if count_nodes(members - absent) < quorums.w:
-                unwritable = self._find_owners(0, group).everything
+        unreadable = self._find_short(group, absent, quorums.r)
+        if not (quorums.uses_fallbacks and self._counts_fallbacks):
+            return unreadable, self._find_short(group, absent, quorums.w)
+        members = {node for ring in self._rings for node in list_candidates(ring, group)}
+        nodes_left = count_nodes(members - absent)
+        if quorums.partial and nodes_left >= quorums.partial.nodes:
+            unreadable = self._find_short(group, absent, quorums.partial.owners)
+        unwritable = self._find_owners(0, group).everything if nodes_left < quorums.w else 0
+        return unreadable, unwritable
+
+    def _find_short(self, group: Placement, absent: set[str], needed: int) -> int:
+        """Return the partitions with fewer than `needed` owners left in a ring that is in use."""
+        short = 0
         for index in range(1 if self._is_pending else len(self._rings)):
             owners = self._find_owners(index, group)
-            # A fallback node counts toward R only for the items that it has a hint for.
-            unreadable |= _select(owners, absent, owners.n - quorums.r + 1)
-            if not is_sloppy:
-                unwritable |= _select(owners, absent, owners.n - quorums.w + 1)
-        return unreadable, unwritable
+            short |= _select(owners, absent, owners.n - needed + 1)
+        return short
 
     def _find_owners(self, ring: int, placement: Placement) -> "_Ownership":
         if (ring, placement) not in self._owners:  # hashing a ring takes as long as Q is large
@@ -284,8 +308,18 @@ def _read_quorums(table: TableConfig, behind: Mapping[str, int]) -> _Quorums:
         groups = tuple(restrict(table.placement, slot) for slot in sorted(table.serving_slots))
     established = intersect(*table.sides) or table.sides[0]
     r, w = count_needed(table, table.r), count_needed(table, table.w)
-    is_sloppy = table.sloppy and not table.is_strong
-    return _Quorums(groups, established, r, w, table.w_least, is_sloppy, tuple(behind.items()))
+    partial = None
+    if table.allows_partial_reads:
+        partial = _PartialQuorum(table.r, count_needed(table, table.pr) if table.pr else 0)
+    lagging = tuple(behind.items())
+    return _Quorums(
+        groups, established, r, w, table.w_least, table.uses_fallbacks, partial, lagging
+    )
+
+
+def _rank_severity(each: TableImpact) -> tuple[int, ...]:
+    impact = each.impact
+    return impact.destroyed, impact.at_risk, impact.unwritable, impact.unreadable, impact.ownerless
 
 
 def _find_single_copies(

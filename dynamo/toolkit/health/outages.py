@@ -1,4 +1,4 @@
-"""Which tables fail requests now, and what ends that.
+"""Which tables fail requests or give partial reads now, and what ends that.
 
 A member that responds may still be missing from quorums. Each `Obstacle` mirrors a reason for which
 a replica refuses requests, and the lifecycle test compares the result with what clients see.
@@ -81,6 +81,34 @@ def check_tables(cluster: ClusterReport, known: Sequence[Obstacle]) -> Iterator[
             " ".join(dict.fromkeys(outage.remedies)),
             tables=names,
         )
+    causes = [each for each in obstacles if Requests("reads", False) in each.stops]
+    yield from _check_partial_reads(cluster, model, causes)
+
+
+def _check_partial_reads(
+    cluster: ClusterReport, model: LossModel, causes: Sequence[Obstacle]
+) -> Iterator[Finding]:
+    """Find the reads that succeed only because a table's PR is below its R."""
+    ownerless: dict[int, list[str]] = {}
+    partial: dict[int, list[str]] = {}
+    for tables, impact, _ in model.assess((), {at for each in causes for at in each.members}):
+        if impact.ownerless:
+            ownerless.setdefault(impact.ownerless, []).extend(tables)
+        if impact.partial > impact.ownerless:
+            partial.setdefault(impact.partial, []).extend(tables)
+    bound = "up to " if any(each.is_partial for each in causes) else ""
+    remedy = " ".join(dict.fromkeys(each.remedy for each in causes))
+
+    def locate(count: int, names: list[str]) -> str:
+        total = cluster.rings.ring.partitions
+        return f"{bound}{count} of {total} partitions of {name_tables(sorted(names))}"
+
+    for count, names in ownerless.items():
+        problem = f"No owner answers in {locate(count, names)}: stored items read as missing"
+        yield Finding("critical", problem, remedy, tables=sorted(names))
+    for count, names in partial.items():
+        problem = f"Fewer than R owners answer in {locate(count, names)}: reads may miss writes"
+        yield Finding("warning", problem, remedy, tables=sorted(names))
 
 
 def _list_refusing(cluster: ClusterReport) -> Iterator[Obstacle]:

@@ -45,7 +45,8 @@ def _check_outages(cluster: ClusterReport, states: list[RegionState]) -> Iterato
             )
         elif state == "degraded":
             impacts = LossModel(cluster, name).assess((), cluster.list_down())
-            if tables := sorted(table for each in impacts for table in each.tables):
+            stopped = [at for at in impacts if at.impact.unreadable or at.impact.unwritable]
+            if tables := sorted(table for each in stopped for table in each.tables):
                 yield Finding(
                     "warning",
                     f"Region {name} has no quorum for some items of {name_tables(tables)}",

@@ -30,19 +30,27 @@ def count_served_partitions(
 def find_unserved_table(
     tables: Iterable[TableConfig], rings: Rings, up: Set[NodeId]
 ) -> TableConfig | None:
-    """Return a table with keys that the members `up` cannot both read and write, if there is one.
-
-    A fallback node counts only for writes, because it has none of the existing data.
-    """
+    """Return a table with keys that the members `up` cannot both read and write, if any."""
     if up >= set(rings.members):
         return None
     distinct = {
-        (each.serving, each.n, each.r, each.w, each.extra, each.sloppy, each.is_strong): each
-        for each in tables
+        (at.serving, at.n, at.r, at.w, at.pr, at.extra, at.sloppy, at.is_strong): at
+        for at in tables
     }
     for table in distinct.values():
-        readable = count_served_partitions(table, rings, up, table.r, counts_fallbacks=False)
+        readable = _count_readable_partitions(table, rings, up)
         writable = count_served_partitions(table, rings, up, table.w, counts_fallbacks=True)
         if min(readable, writable) < rings.ring.partitions:
             return table
     return None
+
+
+def _count_readable_partitions(table: TableConfig, rings: Rings, up: Set[NodeId]) -> int:
+    """A read needs R nodes, of which PR are owners."""
+    with_r_nodes = count_served_partitions(table, rings, up, table.r, counts_fallbacks=True)
+    if table.pr == 0:
+        return with_r_nodes
+    owners = table.pr or table.r
+    return min(
+        with_r_nodes, count_served_partitions(table, rings, up, owners, counts_fallbacks=False)
+    )

@@ -23,6 +23,8 @@ from dynamo.toolkit.health.reports import (
     NodeStatus,
     Versions,
 )
+from dynamo.toolkit.health.serving import find_unserved_table
+from dynamo.toolkit.health.stopping import assess_stop
 
 Q = 32
 
@@ -162,3 +164,33 @@ def test_losses_count_the_voters_and_the_nodes_that_are_down() -> None:
         assert first.impacts[0].impact == Impact(Q, Q, 0, 0)
         assert first.blocks_changes == (status.state == "unreachable")
         assert (third.impacts, third.blocks_changes) == ((), False)
+
+
+@pytest.mark.slow
+@given(st.sets(st.sampled_from(["n1", "n2", "n3", "n4", "n5"])), st.integers(1, 4), st.data())
+def test_sloppy_reads_need_r_nodes_and_pr_owners(
+    down: set[str], n: int, data: st.DataObject
+) -> None:
+    r = data.draw(st.integers(1, n))
+    w = data.draw(st.integers(1, n))
+    pr = data.draw(st.none() | st.integers(0, r))
+    table = TableConfig("t", TableId(1), n, r, w, pr=pr)
+    cluster = build_cluster("abcde", [table])
+    up = {*cluster.rings.members} - down
+    left = [len(up.intersection(each[:n])) for each in cluster.rings.ring.owners]
+    served = [each for each in left if len(up) >= r and each >= (r if pr is None else pr)]
+    expected = Impact(
+        unreadable=Q - len(served),
+        unwritable=Q * (len(up) < w),
+        partial=sum(each < r for each in served),
+        ownerless=served.count(0),
+    )
+    found = LossModel(cluster).assess((), down)
+    assert [each.impact for each in found] == ([expected] if any(expected) else [])
+    is_served = find_unserved_table([table], cluster.rings, up) is None
+    assert is_served == (expected.unreadable == expected.unwritable == 0)
+
+
+def test_a_safe_stop_does_not_rely_on_partial_reads() -> None:
+    cluster = build_cluster("abcde", [TableConfig("t", TableId(1), 3, 3, 1, pr=1)])
+    assert "no quorum for table t" in assess_stop(cluster, "n1").caveats[0]

@@ -55,6 +55,14 @@ async def test_pages_need_nothing_that_the_policy_blocks(console: ConsoleClient,
             assert (await console.get(attributes.get("src") or attributes["href"])).status == 200
 
 
+async def test_tables_show_their_pr(console: ConsoleClient, db: Database) -> None:
+    await db.create_table("unset", pr=None)
+    await db.create_table("owners", sloppy=False)
+    page = await console.get("/console/tables", lambda page: "owners sib" in page.text("tables"))
+    for row in "cart siblings 3 2 2 0", "unset siblings 3 2 2 2", "owners siblings 3 2 2 –":
+        assert row in page.text("tables")
+
+
 async def test_each_replica_shows_its_version_and_siblings(
     console: ConsoleClient, db: Database
 ) -> None:
