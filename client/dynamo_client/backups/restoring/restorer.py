@@ -35,6 +35,7 @@ from dynamo.model.ignored_settings import drop_ignored
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
 from dynamo.model.types import NodeId
+from dynamo.protocol import V_PARTIAL_READS
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client._cluster.view import View
@@ -158,6 +159,8 @@ def check_table(view: View, saved: dict[str, Any]) -> bool:
 async def create_table(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
     """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
     settings = drop_ignored(place_settings(saved, regions))
+    if await db.active_protocol() >= V_PARTIAL_READS:
+        settings.setdefault("pr", None)  # or it would get the default of new tables
     await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
 
 

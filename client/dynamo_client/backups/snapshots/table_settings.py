@@ -62,6 +62,7 @@ def place_settings(saved: dict[str, Any], regions: RegionMap) -> dict[str, Any]:
     is_rows = is_auxiliary(saved["name"]) and saved["conflict_rule"] != "strong"
     if saved.get("quorum") == "global" or is_rows:
         settings["quorum"] = "global"
+        settings.pop("pr", None)
     return settings | {"regions": [list(pair) for pair in placed.items()]}
 
 
@@ -75,6 +76,8 @@ def fit_settings(saved: dict[str, Any], holders: int) -> dict[str, Any]:
     }
     n = min(saved["n"], holders)
     quorums = {letter: _fit_quorum(saved, letter, n) for letter in "rw"}
+    if "pr" in settings:
+        settings["pr"] = min(settings["pr"], quorums["r"])
     return settings | {"n": n, **quorums}
 
 
@@ -97,6 +100,8 @@ def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -
     if is_auxiliary(table.name):
         return
     wanted = fit_settings(saved, saved["n"])
+    if table.pr is not None and saved["sloppy"]:
+        wanted.setdefault("pr", wanted["r"])  # A table without a PR needs R owners.
     differing = {
         field.name: value
         for field in _SETTINGS
