@@ -38,6 +38,7 @@ class Advice(NamedTuple):
         return {
             **{name: getattr(choice, name) for name in ("n", "r", "w")},
             "sloppy": not choice.is_strict,
+            "pr": choice.pr,
             "read_p99_ms": round_figure(round(choice.read_p99_ms, 3)),
             "write_p99_ms": round_figure(round(choice.write_p99_ms, 3)),
             "read_p999_ms": round_figure(round(choice.read_p999_ms, 3)),
@@ -93,13 +94,16 @@ def is_too_close(one: QuorumChoice, other: QuorumChoice, read_share: float) -> b
 
 def build_ranking_table(ranking: Sequence[Advice], tails: Sequence[str] = ()) -> Table:
     """`tails` has the operations whose p99.9 is shown too."""
-    figures = numeric_columns("", "N", "R", "W", "sloppy", "read\np99 ms", "write\np99 ms")
+    has_pr = any(each.choice.allows_partial_reads for each in ranking)
+    figures = numeric_columns("", "N", "R", "W", *["PR"] * has_pr, "sloppy")
+    figures += numeric_columns("read\np99 ms", "write\np99 ms")
     figures += numeric_columns(*(f"{name}\np99.9 ms" for name in tails))
     table = Table(*figures, "from", "trade-offs", caption=RANKING_ORDER)
     for rank, (choice, lacks, gives_up) in enumerate(ranking, 1):
         table.add_row(
             "" if lacks else str(rank),
             *map(str, choice[:3]),
+            *[_format_pr(choice)] * has_pr,
             "false" if choice.is_strict else "true",
             format_figure(choice.read_p99_ms, ",.2f"),
             format_figure(choice.write_p99_ms, ",.2f"),
@@ -108,6 +112,12 @@ def build_ranking_table(ranking: Sequence[Advice], tails: Sequence[str] = ()) ->
             Text(f"no: {'; '.join(lacks)}", "red") if lacks else "; ".join(gives_up),
         )
     return table
+
+
+def _format_pr(choice: QuorumChoice) -> str:
+    if choice.is_strict:
+        return "–"
+    return str(choice.r if choice.pr is None else choice.pr)
 
 
 def describe_tradeoffs(
@@ -136,6 +146,8 @@ def describe_tradeoffs(
         yield f"{what} need {max(r, w)} of the {n} copies"
     if choice.is_strict:
         yield "no fallback nodes (sloppy: false)"
+    elif choice.allows_partial_reads:
+        yield "a read with fewer than R owners succeeds, but can miss writes"
     elif r + w > n:
         yield "a read can miss a write that went to fallback nodes"
     if (fewest := min(other.n for other in others)) < n:

@@ -59,6 +59,8 @@ class QuorumChoice(NamedTuple):
     read_samples: int | None = None
     """The measurements that the read latencies rest on; None for published delays."""
     write_samples: int | None = None
+    pr: int | None = None
+    """As in `TableConfig`; known only for a running cluster."""
 
     def describe_source(self) -> str:
         return ", ".join([self.source, *(f"{name}s modelled" for name in self.unmeasured)])
@@ -71,6 +73,10 @@ class QuorumChoice(NamedTuple):
     @property
     def is_never_stale(self) -> bool:
         return self.is_strict and self.r + self.w > self.n
+
+    @property
+    def allows_partial_reads(self) -> bool:
+        return self.pr is not None and self.pr < self.r
 
     def get_p999_ms(self, operation: str) -> float:
         return self.read_p999_ms if operation == "read" else self.write_p999_ms

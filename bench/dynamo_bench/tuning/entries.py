@@ -31,6 +31,10 @@ def format_entry(table: str, chosen: Mapping[str, Any], entry: Mapping[str, Any]
     kept = {name: value for name, value in entry.items() if name not in (*REPLICATION, *chosen)}
     first = {"id": kept["id"]} if "id" in kept else {}
     settings = {**first, **chosen, **kept}
+    if not chosen.get("sloppy"):
+        settings.pop("pr", None)
+    elif type(settings.get("pr")) is int:
+        settings["pr"] = min(settings["pr"], chosen["r"])
     if settings.get("conflict_rule") == "strong":  # it would ignore them, with a warning
         settings = {k: v for k, v in settings.items() if k not in ("r", "w", "sloppy", "quorum")}
     return f"tables:\n  {_format_line(table, settings)}"

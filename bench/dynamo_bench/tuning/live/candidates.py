@@ -175,13 +175,21 @@ def rank_quorums(
         return analysis.find_problems(_apply(now, choice), tolerance)
 
     def choose_sloppy(choice: QuorumChoice) -> QuorumChoice:
-        """Keep the table's setting with its own quorums. Allow fallbacks if survival needs them."""
+        """Keep the table's setting with its own quorums, and its PR with any.
+
+        If survival needs it, allow fallback nodes, and then reads from one owner. A PR of 0 would
+        add only reads that find no data.
+        """
         if now.is_global:
             return choice
         is_own = choice[:3] == (now.n, now.r, now.w) and live.exists and not requirements.stale
         usual = choice._replace(sloppy=now.sloppy) if is_own else choice
-        options, tolerance = (usual, choice._replace(sloppy=True)), requirements.tolerance
-        return next((each for each in options if tolerance and not check(each, tolerance)), usual)
+        options = [usual, choice._replace(sloppy=True)]
+        if live.supports_pr:
+            options.append(choice._replace(sloppy=True, pr=1))
+        tolerance = requirements.tolerance
+        chosen = next((each for each in options if tolerance and not check(each, tolerance)), usual)
+        return chosen._replace(pr=_apply(now, chosen).pr)
 
     def count_fallbacks(choice: QuorumChoice) -> QuorumChoice:
         """The model fails a request that needs a dead owner, even if a fallback node would do."""
@@ -192,15 +200,16 @@ def rank_quorums(
         return _model_quorums(live, n)
 
     @cache
-    def model_losses(n: int, sloppy: bool) -> Mapping[tuple[int, int], Scenarios]:
+    def model_losses(n: int, sloppy: bool, pr: int | None) -> Mapping[tuple[int, int], Scenarios]:
         if not (requirements.stale and requirements.tolerance):
             return {}
         tolerance, trials = requirements.tolerance, TRIALS // FAULT_TRIALS_DIVISOR
         domains = analysis.list_domains(tolerance.unit)
-        return model_faults(live, _build_model(live, n), tolerance, domains, trials, sloppy=sloppy)
+        model = _build_model(live, n)
+        return model_faults(live, model, tolerance, domains, trials, sloppy=sloppy, pr=pr)
 
     def describe(config: TableConfig, choice: QuorumChoice, lacks: Iterable[str]) -> Candidate:
-        losses = {} if is_never_stale(config) else model_losses(config.n, config.sloppy)
+        losses = {} if is_never_stale(config) else model_losses(config.n, config.sloppy, config.pr)
         # The model of a recovery assumes that reads find an owner that is not catching up.
         tolerance = requirements.tolerance
         if losses and tolerance and not analysis.keeps_current_owners(config, tolerance):
@@ -221,7 +230,9 @@ def rank_quorums(
 
     others = requirements.waive_staleness()
     (modelled,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
-    own = count_fallbacks(modelled if now.is_global else modelled._replace(sloppy=now.sloppy))
+    own = count_fallbacks(
+        modelled if now.is_global else modelled._replace(sloppy=now.sloppy, pr=now.pr)
+    )
     usual = sorted({now.n, min(USUAL_N, holders)})
     ranking = rank(counts or usual)
     if not counts and holders >= LARGE_N and (now.is_strong or ranking.candidates[0].lacks):
@@ -317,7 +328,8 @@ def _build_row(candidate: Candidate, candidates: Sequence[Candidate]) -> Advice:
 def _apply(table: TableConfig, choice: QuorumChoice) -> TableConfig:
     regions = tuple((name, choice.n) for name, _ in table.regions)
     sloppy = table.sloppy if table.is_global else not choice.is_strict
-    return replace(table, n=choice.n, r=choice.r, w=choice.w, sloppy=sloppy, regions=regions)
+    pr = table.pr if choice.pr is None else choice.pr
+    return replace(table, n=choice.n, r=choice.r, w=choice.w, sloppy=sloppy, regions=regions, pr=pr)
 
 
 def _build_model(live: LiveCluster, n: int) -> ClusterModel:
@@ -329,7 +341,8 @@ def _build_model(live: LiveCluster, n: int) -> ClusterModel:
 def _model_quorums(live: LiveCluster, n: int) -> list[QuorumChoice]:
     """Staleness allows for fallback nodes, which can only raise it."""
     model = _build_model(live, n)
-    choices = list_choices(simulate_client(live, model, TRIALS, sloppy=True))
+    pr = live.table.config.pr
+    choices = list_choices(simulate_client(live, model, TRIALS, sloppy=True, pr=pr))
     reads, writes = _sample_client(live, model, np.random.default_rng(1))
     read_samples, write_samples = live.count_samples()
 

@@ -12,7 +12,9 @@ from typing import NamedTuple
 from dynamo.config import ConfigError, ConflictRule, TableConfig
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.security import POLICY_RESPONSE, WHO_AM_I
+from dynamo.model.pr import with_default_pr
 from dynamo.model.types import NodeId, TableId
+from dynamo.protocol import V_PARTIAL_READS
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -39,6 +41,10 @@ class LiveCluster(NamedTuple):
     round_trips_ms: Mapping[str, Sequence[float]]
     """From this client to each reachable node of its region."""
     region: str
+
+    @property
+    def supports_pr(self) -> bool:
+        return _supports_pr(self.report)
 
     def count_samples(self) -> tuple[int, int]:
         """Return how many measurements the model's read and write latencies rest on.
@@ -78,7 +84,11 @@ def _plan_table(report: ClusterReport, name: str, region: str, *, strong: bool) 
         config = TableConfig(name, id, n, n // 2 + 1, n // 2 + 1, rule, regions=regions)
     except ConfigError as error:
         raise CannotMeasure(str(error)) from None
-    return TableTemplate(name, config)
+    return TableTemplate(name, with_default_pr(config) if _supports_pr(report) else config)
+
+
+def _supports_pr(report: ClusterReport) -> bool:
+    return all(status.protocol.active >= V_PARTIAL_READS for _, status in report.statuses())
 
 
 async def _probe(

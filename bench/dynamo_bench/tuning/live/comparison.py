@@ -102,7 +102,8 @@ def list_settings(table: TableConfig) -> dict[str, Any]:
         return size
     scope = {"quorum": table.quorum} if table.regions else {}
     quorums = {} if table.is_global else {"r": table.r, "w": table.w, "sloppy": table.sloppy}
-    return size | scope | quorums
+    owners = {} if table.pr is None else {"pr": table.pr}
+    return size | scope | quorums | owners
 
 
 def format_settings(table: TableConfig) -> str:

@@ -103,6 +103,11 @@ def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[
         )
     if len(table.regions) > 1 and not table.is_global:
         yield "That applies within a region. Writes from other regions arrive after their lag."
+    if table.allows_partial_reads:
+        yield (
+            f"With pr={table.pr}, a read succeeds with fewer than R owners. The small side of a "
+            "partition then reads old values for as long as the partition lasts."
+        )
     if requirements.tolerance:
         yield (
             f"The table survives the loss of {requirements.tolerance.describe()}, "
@@ -116,10 +121,13 @@ def has_overlap(table: TableConfig) -> bool:
 
 
 def _rate_exposure(table: TableConfig) -> int:
-    """Return 0 for strict overlap, 1 for sloppy overlap, and more the further quorums are apart."""
+    """Return 0 for strict overlap, 1 for sloppy overlap, and 2 if reads may also be partial.
+
+    Without overlap, it is higher the further the quorums are apart.
+    """
     if has_overlap(table):
-        return int(table.sloppy and not table.is_global)
-    return 2 + table.n - table.r - table.w
+        return table.uses_fallbacks + table.allows_partial_reads
+    return 3 + table.n - table.r - table.w
 
 
 def _is_confirmed(candidate: Candidate, limit: StalenessLimit) -> bool:

@@ -3,6 +3,9 @@
 The client writes through the first live owner, and reads its nearest owners. A model in which any
 owner is read alike is far too pessimistic if one is distant: that owner lags, but nobody asks it.
 
+With PR below R, fallback nodes answer in place of dead owners. They are modelled without hints, so
+such a read is as fresh as the owners that are left, and always stale without any.
+
 If there are more than 12 possible losses, `tune` models the 12 nearest to the machine on which it
 runs.
 """
@@ -23,6 +26,8 @@ from dynamo_bench.tuning.requirements import FaultTolerance
 
 LOSSES_MAX = 12
 """The losses that are modelled. Those nearest to the client come first, as they move its reads."""
+_AFTER_OWNERS_MS = np.finfo(float).max
+"""A round trip that ranks a fallback node after every owner that answers."""
 
 Scenarios = Sequence[tuple[str, QuorumChoice]]
 """A description, such as `without node n1`, and the staleness then."""
@@ -45,6 +50,7 @@ def simulate_client(
     trials: int,
     *,
     sloppy: bool,
+    pr: int | None,
     catching_up: Collection[int] = (),
 ) -> Trials:
     """Owners that are catching up take writes, but no reads (design/requests.md#catching-up)."""
@@ -53,12 +59,20 @@ def simulate_client(
     replicas = np.array(model.owners)[partitions].T
     writers = np.array(_add_fallbacks(model))[partitions].T if sloppy else replicas
     taken = sample_indexed(list_round_trips(live, model, model.dead), replicas, random)
+    owners_up = np.isfinite(taken).sum(axis=0)
+    via_writer = sample_indexed(list_round_trips(live, model, model.dead), writers, random)
+    taken = np.where(owners_up, taken, via_writer)  # without an owner, a fallback node coordinates
     first_live = np.argmax(np.isfinite(taken), axis=0)[None]
-    coordinator = np.take_along_axis(replicas, first_live, axis=0)
+    coordinator = np.take_along_axis(writers, first_live, axis=0)
     arrived, acknowledged = Sampler(model, random).write(coordinator, writers)
     acknowledged += np.take_along_axis(taken, first_live, axis=0) / 2
     readable = list_round_trips(live, model, {*model.dead, *catching_up})
     earlier, reads = (sample_indexed(readable, replicas, random) for _ in range(2))
+    if pr is not None:
+        is_fallback = (writers != replicas) & (owners_up >= pr)
+        reads = np.where(is_fallback, via_writer, reads)
+        arrived = np.where(is_fallback, inf, arrived)
+        earlier = np.where(is_fallback, _AFTER_OWNERS_MS, earlier)
     return build_trials(arrived, acknowledged, reads / 2, reads, np.argsort(earlier, axis=0))
 
 
@@ -78,6 +92,7 @@ def model_faults(
     trials: int,
     *,
     sloppy: bool,
+    pr: int | None,
 ) -> Mapping[tuple[int, int], Scenarios]:
     """Return, by R and W, the staleness during each loss of `domains` and the recovery from it."""
 
@@ -91,8 +106,9 @@ def model_faults(
     for chosen in islice(losses, LOSSES_MAX):
         lost = {at for at, node in enumerate(live.pages) if any(node in domains[c] for c in chosen)}
         what = " and ".join(f"{unit} {name}" for name in chosen)
-        down = simulate_client(live, model._replace(dead=model.dead | lost), trials, sloppy=sloppy)
-        back = simulate_client(live, model, trials, sloppy=sloppy, catching_up=lost)
+        without = model._replace(dead=model.dead | lost)
+        down = simulate_client(live, without, trials, sloppy=sloppy, pr=pr)
+        back = simulate_client(live, model, trials, sloppy=sloppy, pr=pr, catching_up=lost)
         for when, simulated in (f"without {what}", down), (f"after the return of {what}", back):
             for choice in list_choices(simulated):
                 found[choice.r, choice.w].append((when, choice))

@@ -29,7 +29,8 @@ class SurvivalAnalysis:
     def find_problems(self, table: TableConfig, tolerance: FaultTolerance) -> list[str]:
         """Name a loss that takes acknowledged writes, and one that stops the table, if any does.
 
-        A local table replicates to other regions later; `--rpo` bounds what a lost region takes.
+        Partial reads count as served, unless they find no owner at all. A local table replicates
+        to other regions later; `--rpo` bounds what a lost region takes.
         """
         count, unit = tolerance
         domains = [each for each in self._domains if each.kind == unit]
@@ -51,6 +52,8 @@ class SurvivalAnalysis:
                 problems.setdefault("loses", f"writes may be lost with {what}")
             if worst.unreadable or worst.unwritable:
                 problems.setdefault("stops", f"stops without {what}")
+            elif worst.ownerless:
+                problems.setdefault("stops", f"items read as missing without {what}")
             if len(problems) == 2:
                 break
         return list(problems.values())

@@ -143,6 +143,12 @@ def test_an_entry_keeps_the_identity_of_its_table(
         assert printed.get(setting) == (entry or {}).get(setting)
 
 
+@pytest.mark.parametrize(("choice", "pr"), [(SAFE, None), (QUICK, 1)])
+def test_an_entry_keeps_only_a_pr_that_fits(choice: QuorumChoice, pr: int | None) -> None:
+    printed = yaml.safe_load(format_table_config(choice, "cart", {"id": 1, "pr": 2}))
+    assert printed["tables"]["cart"].get("pr") == pr
+
+
 def test_choices_from_sweep_results() -> None:
     fine = RESULT._replace(setup=RESULT.setup._replace(fault="none"))
     (choice,) = choices_from_results([RESULT, fine])

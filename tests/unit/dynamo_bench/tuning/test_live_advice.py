@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 import yaml
 from hypothesis import given, settings
@@ -23,6 +24,7 @@ from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import summarize_staleness
+from dynamo.protocol import PROTOCOL_17, PROTOCOL_MAX
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_regions
@@ -30,7 +32,7 @@ from dynamo.ring.ring import Member, Region
 from dynamo.ring.workers import split_node
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.losses import predict_losses
-from dynamo.toolkit.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus
+from dynamo.toolkit.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus, Versions
 from dynamo.toolkit.health.workers import merge_reports
 from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
@@ -41,9 +43,10 @@ from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
 from dynamo_bench.tuning.live.sizing import TrialPlan, size_trial
+from dynamo_bench.tuning.live.staleness import simulate_client
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import _Subject
-from dynamo_bench.tuning.pbs.measured import pool_sparse, read_pages
+from dynamo_bench.tuning.pbs.measured import build_model, pool_sparse, read_pages
 from dynamo_bench.tuning.regions import advice
 from dynamo_bench.tuning.reports.drawing import LIGHT
 from dynamo_bench.tuning.requirements import (
@@ -85,6 +88,7 @@ def build_live(
     regions: str = "",
     workers: int = 1,
     down: str = "",
+    protocol: int = PROTOCOL_MAX,
 ) -> LiveCluster:
     """Each letter describes one node. Links and disks take 1 ms, and node i is i ms away."""
     names = [NodeId(f"n{at + 1}") for at in range(len(zones))]
@@ -100,7 +104,8 @@ def build_live(
         ring = plan_regions(members, groups, 32).ring
         stored = [place_table(None, table, slots, "") for table in tables]
     delays = dict.fromkeys(["", *(each.node for each in members)], ONE_MS)
-    up = NodeReport("h:1", NodeStatus("serving"), Diagnostics(HostFacts(), delays=delays))
+    status = NodeStatus("serving", protocol=Versions(protocol, protocol))
+    up = NodeReport("h:1", status, Diagnostics(HostFacts(), delays=delays))
     reports = {str(m.node): NodeReport("h:1") if node_of(m.node) == down else up for m in members}
     report = merge_reports(ClusterReport(Rings(ring), stored, reports))
     near = {name: [at + 1.0] * 300 for at, name in enumerate(names) if name != down}
@@ -115,7 +120,7 @@ def survive(count: int, unit: str) -> Requirements:
 @settings(max_examples=25, deadline=None)
 @given(
     st.lists(st.sampled_from(["a1", "a2", "b1", "b2", "c1"]), min_size=3, max_size=7),
-    st.sampled_from([CART, LEDGER]),
+    st.sampled_from([CART, replace(CART, pr=0), replace(CART, pr=1), LEDGER]),
     st.sampled_from(["node", "host", "zone"]),
     st.integers(1, 2),
     st.sampled_from(["", "", "n2"]),
@@ -128,7 +133,8 @@ def test_tune_accepts_exactly_what_doctor_would_call_safe(
     ranking = rank_quorums(build_live(zones, table, **layout), None, survive(1, unit), EVEN)
     for config, _, lacks, *_ in (ranking.present, *ranking.candidates):
         losses = predict_losses(build_live(zones, config, **layout).report)
-        harmed = any(loss.impacts for loss in losses if loss.domain.kind == unit)
+        impacts = [at.impact for loss in losses if loss.domain.kind == unit for at in loss.impacts]
+        harmed = any(any(each._replace(partial=0)) for each in impacts)
         assert any(unit in problem for problem in lacks) == harmed, (config, lacks)
 
 
@@ -147,7 +153,51 @@ def test_surviving_a_zone_depends_on_the_zones(zones: str, expected: str | None)
     assert expected is None or comparison.format_settings(best.config).endswith(expected)
 
 
-def test_fallback_nodes_do_not_keep_a_table_readable() -> None:
+@pytest.mark.parametrize(
+    ("pr", "protocol", "expected"),
+    [
+        (None, PROTOCOL_17, None),
+        (None, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=1"),
+        (2, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=1"),
+        (0, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=0"),
+    ],
+)
+def test_pr_is_lowered_only_as_far_as_survival_needs(
+    pr: int | None, protocol: int, expected: str | None
+) -> None:
+    live = build_live("abcde", replace(CART, pr=pr), protocol=protocol)
+    ranking = rank_quorums(live, [3], survive(2, "node"), EVEN)
+    (found,) = [each for each in ranking.candidates if each.choice[:3] == (3, 2, 3)]
+    assert (None if found.lacks else comparison.format_settings(found.config)) == expected
+    ranking = rank_quorums(live, [3], survive(1, "node"), EVEN)
+    (found,) = [at for at in ranking.candidates if at.choice[1:3] == (2, 2) and at.config.sloppy]
+    assert (found.config.pr, found.lacks) == (pr, ())
+
+
+def test_reads_without_an_owner_are_no_survival() -> None:
+    table = replace(CART, w=3, pr=0)
+    analysis = SurvivalAnalysis(build_live("abcdef", table, down="n1").report)
+    assert analysis.find_problems(table, FaultTolerance(1, "node")) == []
+    (problem,) = analysis.find_problems(table, FaultTolerance(2, "node"))
+    assert problem.startswith("items read as missing without")
+
+
+@pytest.mark.parametrize("pr", [None, 2, 1, 0])
+def test_the_model_serves_partial_reads_and_counts_those_without_an_owner_as_stale(
+    pr: int | None,
+) -> None:
+    live = build_live("abcde", CART)
+    model = build_model(live.report, live.pages, 3)._replace(dead=frozenset({0, 1, 2}))
+    left = [len({*owners} - model.dead) for owners in model.owners]
+    served = [each for each in left if each >= (2 if pr is None else pr)]
+    trials = simulate_client(live, model, 20_000, sloppy=True, pr=pr)
+    assert trials.find_served(2, 2).mean() == pytest.approx(len(served) / len(left), abs=0.02)
+    (stale,) = trials.stale_shares(2, 2, np.array([60_000.0]))
+    assert stale == pytest.approx(served.count(0) / len(served), abs=0.02)
+    assert (stale > 0) == (pr == 0)
+
+
+def test_without_a_pr_fallback_nodes_do_not_keep_a_table_readable() -> None:
     analysis = SurvivalAnalysis(build_live("aaabbb", CART).report)
     survived = [analysis.list_survived(replace(CART, r=r, w=3)) for r in (1, 2, 3)]
     assert [FaultTolerance(1, "zone") in each for each in survived] == [True, False, False]
