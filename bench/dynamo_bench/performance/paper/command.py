@@ -14,7 +14,9 @@ from dynamo_bench.harness.options import Directory, Rounds
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.performance.paper.plan import ExperimentPlan
 
-Name = Literal["partitioning", "coordination", "buffering", "versions", "background"]
+Name = Literal[
+    "partitioning", "coordination", "buffering", "versions", "availability", "background"
+]
 NAMES: tuple[Name, ...] = get_args(Name)
 """Each names a module of this package and its entry function."""
 SIMULATED = ("partitioning",)
