@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dynamo.ring.hashing import partition_of, token_of
+from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.losses import Impact, LossModel
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.performance.paper.clusters import start_cluster
 from dynamo_bench.performance.paper.document import Column, Experiment, Table, Value
 from dynamo_bench.performance.paper.plan import ExperimentPlan
-from dynamo_bench.tuning.pbs.measured import fetch_delays
 from dynamo_client import Database, Unavailable, connect
 
 NODES = 5
@@ -53,7 +53,8 @@ async def availability(plan: ExperimentPlan, directory: Path) -> Experiment:
             await db.create_table(name, n=3, r=2, w=2, pr=pr)
             for victim in VICTIMS:
                 carts[name, victim] = await fill_partitions(db, name, victim)
-        model = LossModel(await fetch_delays(db))
+        view = db.view()
+        model = LossModel(ClusterReport(view.rings, list(view.tables.values()), {}))
         partitions = db.ring().partitions
         for down, victim in enumerate(VICTIMS, 1):
             plan.log(f"{down} of {NODES} nodes down")
