@@ -314,7 +314,7 @@ class GetCoordinator(Component):
         self._close(get, now_ms, has_failed=True)
         self._state.metrics.get_failed.observe(now_ms - get.started_ms)
         if code is Code.QUORUM_NOT_REACHED and get.sloppy is not None:
-            message = get.sloppy.suggest_remedy()
+            code, message = get.sloppy.explain_failure()
         return [Send(get.source, failed(get.request.id, read_failure(get.read, code, message)))]
 
     def _close(self, get: PendingGet, now_ms: float, *, has_failed: bool) -> None:

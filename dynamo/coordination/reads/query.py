@@ -480,7 +480,7 @@ class QueryCoordinator(Component):
         query = self._open[id]
         self._close(id, self._state.metrics.query_failed, now_ms)
         if code is Code.QUORUM_NOT_REACHED and query.sloppy is not None:
-            message = query.sloppy.suggest_remedy()
+            code, message = query.sloppy.explain_failure()
         failure = read_failure(query.read, code, message)
         return [Send(query.source, failed(query.request.id, failure))]
 

@@ -51,6 +51,8 @@ class SloppyRead:
         self.fallbacks: tuple[NodeId, ...] = state.fallbacks(partition, table)
         self.is_relaxed: bool = self._pr < self._r
         """Whether fallback nodes without a hint may count."""
+        self._is_early = False
+        """Whether the answers would suffice, if the owners had had time to connect."""
         self._pr_quorum = OwnerQuorum(0)
         if self._pr:
             self._pr_quorum = state.quorum(partition, table, self._pr).with_fallbacks(
@@ -68,6 +70,9 @@ class SloppyRead:
         empty = [node for node, cause in read.causes if cause == NO_HINT and node in self.fallbacks]
         if len(holders) + len(empty) < self._r or not self._pr_quorum.is_met(holders):
             return False
+        self._is_early = self._awaits_link(read, now_ms)
+        if self._is_early:
+            return False
         if not holders:
             read.answers.append((NodeId(empty[0]), None))
         read.quorum = OwnerQuorum(len(read.answers))
@@ -80,8 +85,13 @@ class SloppyRead:
         self._state.metrics.partial_reads += 1
         return self._requested_pr != NO_PR
 
-    def suggest_remedy(self) -> str:
-        """Return the message for a missed quorum; empty unless the caller could lower PR."""
+    def explain_failure(self) -> tuple[Code, str]:
+        """Return the code and the message of a missed quorum."""
+        if self._is_early:  # Every caller retries this code until its deadline.
+            return Code.WRONG_RING, "this node is still waiting for the owners to connect; retry"
+        return Code.QUORUM_NOT_REACHED, self._suggest_remedy()
+
+    def _suggest_remedy(self) -> str:
         state = self._state
         least = 1 if self._requested_pr == NONZERO_TABLE_PR else 0
         if self._requested_pr in (NO_PR, PR_AS_R) or self._pr <= least:
@@ -91,11 +101,15 @@ class SloppyRead:
 
     def _awaits_answer(self, read: QuorumRead, now_ms: float) -> bool:
         """Return whether an owner, or a fallback node that may have a hint, can still answer."""
-        state = self._state
-        peers = state.peers
+        peers = self._state.peers
         if any(at in self.owners or not peers.is_overdue(at, now_ms) for at in read.pending):
             return True
-        if quorum_error_code(read.causes) is Code.WRONG_RING:
-            return True  # It will answer the retry.
-        is_redialing = peers.measure_connected_ms(now_ms) < state.timing.reconnect_delay_ms_max
+        return quorum_error_code(read.causes) is Code.WRONG_RING  # It will answer the retry.
+
+    def _awaits_link(self, read: QuorumRead, now_ms: float) -> bool:
+        """Return whether an owner may lack a link only because this node has just returned."""
+        state = self._state
+        is_redialing = (
+            state.peers.measure_connected_ms(now_ms) < state.timing.reconnect_delay_ms_max
+        )
         return is_redialing and any(at not in read.asked for at in self.owners)

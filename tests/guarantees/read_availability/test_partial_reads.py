@@ -1,5 +1,6 @@
 """P11: with few owners, PR decides which reads succeed, and no other promise changes."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import contextmanager
 from itertools import product
@@ -244,5 +245,9 @@ async def test_nodes_that_have_just_met_wait_for_the_owners_to_dial_them(it):
         )
         with pytest.raises(Unavailable):
             await it.table.get(KEY)
-        await it.settle()
-        assert (await it.table.get(KEY)).partial
+        reads = (
+            it.table.get(KEY, timeout_ms=10_000),
+            it.table.get_and_touch(KEY, ttl="1h", timeout_ms=10_000),
+            drain(it.table.query(KEY, timeout_ms=10_000)),
+        )
+        assert not any(await asyncio.gather(*reads))
