@@ -14,6 +14,7 @@ SHORT = ["fill-disks", "grow", "predict-loss", "replace-disk", "backup", "lose-c
 ROTATION = ["rotate-certificates", "rotate-access-key"]
 REMEDIES = ["grow", "change-limits", "join-absent-node", "lose-quorum", "backup", "lose-cluster"]
 ARCHIVE = ["clone", "damage-base", "restart-archiver"]
+PARTIAL = ["grow", "read-partially", "backup"]
 ZONES = ["grow", "lose-zone"]
 VOLUMES = ["grow", "restore-volumes", "restore-volumes"]
 
@@ -35,7 +36,7 @@ def run_lifecycle(directory: Path, *options: str) -> list[str]:
         SHORT,
         *(
             pytest.param(each, marks=pytest.mark.long)
-            for each in (ROTATION, ARCHIVE, REMEDIES, VOLUMES, ZONES)
+            for each in (ROTATION, ARCHIVE, REMEDIES, VOLUMES, ZONES, PARTIAL)
         ),
     ],
 )

@@ -6,7 +6,7 @@ from random import Random
 
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.chaos.dynamodb.gateways import GatewayServer
-from dynamo_bench.chaos.lifecycle.deployment import NAMES
+from dynamo_bench.chaos.lifecycle.deployment import NAMES, TABLE_CHANGE_TIMEOUT_MS
 from dynamo_bench.chaos.lifecycle.diagnosis import follow_remedies, require_errors
 from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.events.event import Event
@@ -21,6 +21,11 @@ from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
 from dynamo_bench.harness.network.addresses import HOST
 from dynamo_bench.harness.nodes import Daemon
+from dynamo_client import DynamoError, Item
+
+SLOPPY_TABLE = "sloppy"
+SLOPPY_ITEMS = 40
+"""Enough for each node to own some."""
 
 
 async def crash(scenario: Scenario, rng: Random) -> str:
@@ -47,6 +52,33 @@ async def lose_quorum(scenario: Scenario, rng: Random) -> str:
     await follow_remedies(cluster, await require_errors(cluster, scenario.tables))
     await cluster.wait_for_nodes()
     return f"only {survivor} stayed up"
+
+
+async def read_partially(scenario: Scenario, rng: Random) -> str:
+    """Kill one of a sloppy table's two owners. With the default PR, every item must be read."""
+    cluster = scenario.cluster
+    admin = cluster.admin
+    down = rng.choice(cluster.members)
+    await admin.create_table(SLOPPY_TABLE, timeout_ms=TABLE_CHANGE_TIMEOUT_MS, n=2, r=2, w=2)
+    keys = [f"key {number}" for number in range(SLOPPY_ITEMS)]
+    for key in keys:
+        await admin.table(SLOPPY_TABLE, strict=True).update(key, lambda _: True)
+
+    async def find_unread() -> Problem:
+        items = await admin.table(SLOPPY_TABLE).batch_get(keys)
+        if errors := [item for item in items if isinstance(item, DynamoError)]:
+            return f"{len(errors)} items of {SLOPPY_TABLE} cannot be read: {errors[0]}"
+        if not all(items):
+            raise Violation(f"an item of {SLOPPY_TABLE} has a running owner, but reads as missing")
+        is_partial = any(isinstance(item, Item) and item.partial for item in items)
+        return None if is_partial else f"no read of {SLOPPY_TABLE} says that it is partial"
+
+    await cluster.nodes[down].kill()
+    await eventually(find_unread, cluster.patience_s)
+    await cluster.start_nodes(down)
+    await cluster.wait_for_nodes()
+    await admin.drop_table(SLOPPY_TABLE, timeout_ms=TABLE_CHANGE_TIMEOUT_MS)
+    return f"while {down} was down"
 
 
 async def join_absent_node(scenario: Scenario, rng: Random) -> str:
@@ -85,5 +117,6 @@ async def join_absent_node(scenario: Scenario, rng: Random) -> str:
 EVENTS = (
     Event("join-absent-node", join_absent_node, can_lose_a_node),
     Event("crash", crash, lambda scenario: True),
+    Event("read-partially", read_partially, can_lose_a_node),
     Event("lose-quorum", lose_quorum, can_lose_a_node),
 )
