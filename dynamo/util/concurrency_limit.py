@@ -52,10 +52,6 @@ class Throughput:
         self._count, self._since_ms = 0, now_ms
         return True
 
-    def is_established(self) -> bool:
-        """Return whether the samples cover too much time to be those of one short stall."""
-        return self._duration_ms >= 0.6 * HORIZON_MS
-
     def compute_limit(self, target_ms: float) -> float:
         """Return how many requests can finish in `target_ms`; infinity without an estimate."""
         if not self._responses:

@@ -1,18 +1,15 @@
-"""A client's admission control: how many requests are in flight, and which may wait.
+"""A client's admission control: how many requests are in flight, and which are refused.
 
-    calm ── a request cannot finish in time ─▶ alert ── the excess lasts ─▶ overloaded
-      ▲                                         │ ▲                            │
-      └──────── no refusal for a second ────────┘ └──── after some seconds ────┘
+The *backlog* is the client's unfinished requests. The rule:
 
-| State      | A request that finds no free slot                                    |
-|------------|----------------------------------------------------------------------|
-| calm       | waits, unless it makes a backlog of a whole timeout longer than ever |
-| alert      | waits if it can finish in time                                       |
-| overloaded | is refused, and so is the backlog                                    |
+1. A request is refused only if the backlog has grown without a break for 40 % of its timeout, and
+   would by now take the other 60 % to serve.
+2. The client then refuses what finds no free slot, and counts that as further growth.
+3. The overload ends with the first 100 ms in which nothing is refused and the backlog is no higher.
 
-Invariant: a burst, or a fixed number of callers that wait for their responses, is refused nothing
-that could finish in time. Neither makes the load grow for long. Refused callers come back, and
-would look like an overload for ever, so that state ends by itself and has to be shown again.
+Invariant: no request of a job is refused if the cluster can serve the whole job within one timeout.
+Distance, a slow disk, a blocked loop and a fixed number of callers all make a backlog, but none
+keeps it growing.
 
 See design/requests.md#adaptive-limits.
 """
@@ -23,22 +20,21 @@ from typing import Final
 from dynamo.errors import Code, Failure
 from dynamo.util.concurrency_limit import LIMIT_MIN, Throughput
 
-IN_FLIGHT_TARGET_MS: Final = 150.0
-"""A client sends no more requests at once than the nodes answer in this time. Raising it lets one
-client delay the others more; lowering it costs throughput on slow disks."""
-
+BUSY_BACKLOG: Final = LIMIT_MIN // 2
+"""A smaller backlog is not measured."""
 TICK_MS: Final = 100.0
-"""The states last for ticks of a timer, so that one long turn of a busy event loop ends none."""
-ALERT_TICKS: Final = 10
-"""The client is calm again after so many ticks without a refusal or a timeout."""
-EXCESS_TICKS: Final = 3
-"""An overload begins after so many ticks in a row with a refusal or a growing backlog. Raising it
-lets requests wait for longer at its start; lowering it takes a burst for an overload."""
-OVERLOAD_TICKS: Final = 30
-"""Raising it refuses waiting callers for longer after an overload; lowering it lets a short
-backlog form more often during one."""
-GROWTH: Final = 1.1
-"""The load of a fixed number of callers varies by less than this factor."""
+TICK_MS_MAX: Final = 150.0
+"""The growth that a late tick may count, so that one long block of the loop is no overload."""
+GROWTH_SHARE: Final = 0.4
+"""Raising it lets more requests time out at the start of a steep overload; lowering it takes a
+shorter stall of the cluster for one."""
+IN_FLIGHT_MS: Final = 150.0
+"""A client sends no more requests at once than the nodes answer in this time, plus twice the
+latency. Raising it lets one client delay the others more; lowering it leaves nodes idle."""
+RETEST_EVERY_MS: Final = 4000.0
+RETEST_MS: Final = 300.0
+"""Refused callers come back, so a fixed number of them would prolong an overload for ever. The
+backlog may therefore grow again for this long, to show whether it still does."""
 
 SHED: Final = Failure(
     Code.OVERLOADED,
@@ -48,80 +44,90 @@ SHED: Final = Failure(
 
 
 class Admission:
-    """A `load` is the number of the client's unfinished requests, including the waiting ones."""
+    """The measurements of one period with more than BUSY_BACKLOG requests."""
 
-    def __init__(self) -> None:
+    def __init__(self, now_ms: float) -> None:
         self.slots = inf
         """How many requests may be in flight."""
-        self.is_measuring = False
-        self.alert_ticks = 0
-        """The ticks until the client is calm."""
-        self.overload_ticks = 0
-        """The ticks until the overload ends."""
-        self._excess_ticks = 0
-        self._has_refused = False
-        self._refused_left_ms = 0.0
-        """The time that the latest request had that could not have finished in it."""
+        self.growth_ms = 0.0
+        self.refusals = 0
+        """Since the growth began."""
         self._throughput = Throughput()
-        self._peak = self._sampled_peak = 0
-        """The highest load since it was last low: by now, and by the last sample."""
-        self._ticked_peak = 0
-        """The highest load at a tick of this alert."""
+        self._latency_ms = 0.0
+        """The time in which the first requests were answered. They met no long queue."""
+        self._first_left = BUSY_BACKLOG
+        self._answered_ms = inf
+        self._longest_gap_ms = 0.0
+        """Between responses. A blocked loop leaves a gap, and so does a rise of the latency."""
+        self._previous_peak = BUSY_BACKLOG
+        self._tick = _Tick(now_ms)
 
-    def admits(self, load: int, left_ms: float) -> bool:
-        """Return whether to accept a request that has `left_ms` and is included in the load."""
-        if self.refuses_waiting(left_ms):
-            return load <= self.slots
-        is_known = load > self._sampled_peak and self._throughput.is_established()
-        if not (is_known or self.alert_ticks) or load <= self._compute_limit(left_ms):
+    def admits(self, backlog: int, left_ms: float) -> bool:
+        """Return whether to accept a request that has `left_ms`. `backlog` includes it."""
+        if self.growth_ms < max(GROWTH_SHARE * left_ms, TICK_MS):
             return True
-        self._refused_left_ms = left_ms
+        limit = self._compute_limit((1 - GROWTH_SHARE) * left_ms)
+        is_retest = self.growth_ms % RETEST_EVERY_MS > RETEST_EVERY_MS - RETEST_MS
+        if backlog + self.refusals > limit and not is_retest:
+            limit = min(limit, self.slots)
+        if backlog <= limit:
+            return True
+        self.refusals += 1
+        self._tick.has_refused = True
         return False
 
-    def refuses_waiting(self, left_ms: float) -> bool:
-        """An overload spares the requests that have much more time than those that showed it."""
-        return self.overload_ticks > 0 and left_ms <= 2 * self._refused_left_ms
+    def record(self, backlog: int, count: int, result: object) -> None:
+        """Count requests that have ended with `result`. `backlog` includes them."""
+        tick = self._tick
+        tick.peak = max(tick.peak, backlog)
+        if type(result) is not Failure:
+            tick.successes += count
+        elif result.code == Code.DEADLINE_EXCEEDED:
+            tick.timeouts += count
 
-    def record_refusal(self) -> None:
-        self.alert_ticks, self._has_refused = ALERT_TICKS, True
-
-    def record_timeout(self) -> None:
-        self.alert_ticks = ALERT_TICKS
-
-    def record_responses(self, load: int, count: int, distance_ms: float, now_ms: float) -> None:
-        """Count the successes of a call that has ended under a high load."""
-        self.is_measuring = True
-        self._peak = max(self._peak, load)
-        if self._throughput.record(count, now_ms):
-            self._sampled_peak = self._peak
-        elif self.slots < inf or not self.alert_ticks:
-            return
-        self.slots = self._compute_limit(IN_FLIGHT_TARGET_MS + distance_ms)
-
-    def record_low_load(self) -> None:
-        """Forget the throughput, which now says nothing about the capacity."""
-        if not self.alert_ticks:
-            self._throughput.restart()
-            self.slots, self._peak, self.is_measuring = inf, 0, False
-
-    def tick(self, load: int) -> None:
-        """Call it every TICK_MS until the client is calm."""
-        is_growing = load > GROWTH * max(self._ticked_peak, self.slots)
-        is_excess, self._has_refused = is_growing or self._has_refused, False
-        self._ticked_peak = max(self._ticked_peak, load)
-        self.alert_ticks -= 1
-        if not self.alert_ticks:
-            self.overload_ticks = self._excess_ticks = self._ticked_peak = 0
-            self._refused_left_ms = 0.0
-        elif self.overload_ticks:
-            self.overload_ticks -= 1
-            self._ticked_peak = 0
+    def end_tick(self, backlog: int, now_ms: float) -> bool:
+        """Call it every TICK_MS. Return whether the backlog is still high."""
+        tick = self._tick
+        self._tick = _Tick(now_ms)
+        peak = max(tick.peak, backlog)
+        self._first_left -= tick.successes + tick.timeouts
+        if self._first_left > 0:
+            self._latency_ms += TICK_MS  # not the elapsed time, which a blocked loop lengthens
         else:
-            self._excess_ticks = self._excess_ticks + 1 if is_excess else 0
-            if self._excess_ticks == EXCESS_TICKS:
-                self.overload_ticks, self._excess_ticks = OVERLOAD_TICKS, 0
+            self._measure(tick, peak, now_ms)
+        self._previous_peak = peak
+        return peak > BUSY_BACKLOG
 
-    def _compute_limit(self, target_ms: float) -> float:
-        """An alert in which nothing has succeeded has the lowest limit, rather than none."""
-        limit = self._throughput.compute_limit(target_ms)
-        return float(LIMIT_MIN) if limit == inf and self.alert_ticks else limit
+    def _measure(self, tick: "_Tick", peak: int, now_ms: float) -> None:
+        self._throughput.record(0, tick.began_ms)  # starts its clock
+        self._throughput.record(tick.successes, now_ms)
+        is_timing_out = tick.timeouts > tick.successes
+        if peak > self._previous_peak or tick.has_refused or is_timing_out:
+            self.growth_ms += min(now_ms - tick.began_ms, TICK_MS_MAX)
+        else:
+            self.growth_ms = 0.0
+            self.refusals = 0
+        if is_timing_out:  # it may have been a stall that delayed the first requests
+            self._latency_ms = 0.0
+        self._longest_gap_ms = max(self._longest_gap_ms, now_ms - self._answered_ms - TICK_MS)
+        if tick.successes:
+            self._answered_ms = now_ms
+        if self.refusals:  # an overload makes gaps itself
+            self._longest_gap_ms = 0.0
+        delay_ms = self._latency_ms + self._longest_gap_ms
+        self.slots = self._compute_limit(IN_FLIGHT_MS + 2 * delay_ms)
+
+    def _compute_limit(self, duration_ms: float) -> float:
+        limit = self._throughput.compute_limit(duration_ms)
+        return float(LIMIT_MIN) if limit == inf else limit
+
+
+class _Tick:
+    """What has happened since `began_ms`."""
+
+    def __init__(self, began_ms: float) -> None:
+        self.began_ms = began_ms
+        self.peak = 0
+        self.successes = 0
+        self.timeouts = 0
+        self.has_refused = False

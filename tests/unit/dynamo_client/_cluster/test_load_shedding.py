@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from math import ceil
+from random import Random
 from types import SimpleNamespace
 from typing import NamedTuple
 
@@ -27,8 +28,12 @@ class Result(NamedTuple):
 class Server:
     """Serves requests in order, also those that have timed out."""
 
-    def __init__(self, burst_ms: float = 0.001) -> None:
-        """It sends its responses together, every `burst_ms`."""
+    def __init__(
+        self, burst_ms: float = 0.001, latency_ms: float = 0.0, capacity: int = CAPACITY_PER_MS
+    ) -> None:
+        """It sends its responses together, every `burst_ms`. They take `latency_ms` to arrive."""
+        self.latency_ms = latency_ms
+        self.capacity = capacity
         self.calls, self.free_ms, self.burst_ms = Calls(), 0.0, burst_ms
         self.results: list[Result] = []
         self.order: list[int] = []
@@ -45,10 +50,21 @@ class Server:
         return call.future
 
     async def offer(self, load: float, duration_ms: int) -> None:
-        for _ in range(0, duration_ms, 5):
-            for _ in range(int(5 * load * CAPACITY_PER_MS)):
+        """Requests that fall due while the loop is blocked are sent afterwards."""
+        began_ms = self.calls.now_ms()
+        sent = 0
+        while sent < load * self.capacity * duration_ms:
+            elapsed_ms = min(self.calls.now_ms() - began_ms + 5, duration_ms)
+            while sent < load * self.capacity * elapsed_ms:
                 self.send()
+                sent += 1
             await passing(0.005)
+
+    async def finish(self) -> list[Result]:
+        while self.calls.in_flight:
+            await passing(0.01)
+        await passing(0.001)
+        return self.results
 
 
 class Request:
@@ -59,8 +75,8 @@ class Request:
     def advance(self, now_ms: float) -> None:
         server = self._server
         server.order.append(self.id)
-        server.free_ms = max(server.free_ms, now_ms) + 1 / CAPACITY_PER_MS
-        due_ms = ceil(server.free_ms / server.burst_ms) * server.burst_ms
+        server.free_ms = max(server.free_ms, now_ms) + 1 / server.capacity
+        due_ms = ceil(server.free_ms / server.burst_ms) * server.burst_ms + server.latency_ms
         asyncio.get_running_loop().call_at(due_ms / 1000, server.calls.finish, self, True)
         server.calls.wake(self, self.deadline_ms)
 
@@ -77,33 +93,156 @@ def test_an_overload_serves_most_of_the_capacity_soon_and_refuses_the_rest_at_on
     async def scenario() -> list[Result]:
         server = Server()
         await server.offer(load, 8000)
-        assert server.free_ms - server.calls.now_ms() < 200, "no backlog waits in the server"
         await server.offer(0.5, 1500)
         await passing(1)
         assert server.order == sorted(server.order)
         return server.results
 
-    results, capacity = run_virtually(scenario()), 5000 * CAPACITY_PER_MS
+    results, capacity = run_virtually(scenario()), 8000 * CAPACITY_PER_MS
     assert {each.outcome for each in results} == {"ok", "OVERLOADED"}
-    lasting = [each for each in results if 3000 <= each.sent_ms < 8000]
-    assert sum(each.outcome == "ok" and each.took_ms < 300 for each in lasting) > 0.85 * capacity
-    refusals_ms = [each.took_ms for each in lasting if each.outcome != "ok"]
-    assert sum(took_ms < 1 for took_ms in refusals_ms) > 0.8 * len(refusals_ms)
+    lasting = [each for each in results if each.sent_ms < 8000]
+    assert sum(each.outcome == "ok" for each in lasting) > 0.95 * capacity
+    assert sum(each.outcome == "ok" and each.took_ms < 300 for each in lasting) > 0.65 * capacity
+    assert all(each.took_ms < 1 for each in lasting if each.outcome != "ok")
     assert all(
-        each.outcome == "ok" and each.took_ms < 10 for each in results if each.sent_ms > 8500
+        each.outcome == "ok" and each.took_ms < 10 for each in results if each.sent_ms > 9200
     )
 
 
-@pytest.mark.slow
-def test_hurried_requests_do_not_get_a_patient_burst_refused() -> None:
-    async def scenario() -> list[object]:
-        server = Server()
-        burst = [server.send(timeout_ms=10_000) for _ in range(3000 * CAPACITY_PER_MS)]
-        await server.offer(0.3, 3000)
-        assert "OVERLOADED" in {each.outcome for each in server.results}
-        return await asyncio.gather(*burst)
+def list_outcomes(results: list[Result]) -> set[str]:
+    return {each.outcome for each in results}
 
-    assert set(run_virtually(scenario())) == {True}
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("latency_ms", "timeout_ms"), [(200, 500), (450, 1000), (800, 1000)])
+def test_distance_or_a_slow_disk_is_no_overload(latency_ms: float, timeout_ms: float) -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=latency_ms)
+        for _ in range(100):
+            for _ in range(60):
+                server.send(timeout_ms=timeout_ms)
+            await passing(0.04)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loads", [(0.2, 0.2, 0.7, 0.7), (0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8)])
+def test_a_distant_client_may_raise_its_rate(loads: tuple[float, ...]) -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=200, capacity=10)
+        for load in loads:
+            await server.offer(load, 1600 // len(loads))
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("before_ms", [0, 150])
+def test_a_disk_that_becomes_slow_is_no_overload(before_ms: float) -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=before_ms)
+        await server.offer(0.6, 1000)
+        server.latency_ms = 500
+        await server.offer(0.6, 5000)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+def test_a_distant_client_gets_most_of_the_capacity_in_an_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=200)
+        await server.offer(0.5, 1000)
+        await server.offer(2, 4000)
+        await server.offer(0.8, 2000)
+        return await server.finish()
+
+    results = run_virtually(scenario())
+    served = [each for each in results if each.outcome == "ok" and 1000 < each.sent_ms < 5000]
+    assert len(served) > 0.9 * 4000 * CAPACITY_PER_MS
+    assert list_outcomes([each for each in results if each.sent_ms > 5500]) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("running_ms", [1, 30, 300])
+def test_a_blocked_loop_is_no_overload(running_ms: float) -> None:
+    async def scenario() -> list[Result]:
+        server = Server(capacity=4)
+        random = Random(0)
+        offering = asyncio.ensure_future(server.offer(0.5, 4000))
+        while not offering.done():
+            asyncio.get_running_loop().pass_by(random.uniform(0.12, 0.2))
+            await passing(running_ms / 1000)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+def test_one_long_block_of_the_loop_is_no_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=100, capacity=8)
+        offering = asyncio.ensure_future(server.offer(0.2, 2000))
+        await passing(0.55)
+        await server.offer(0.1, 10)
+        asyncio.get_running_loop().pass_by(0.7)
+        await offering
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("idle_ms", [0, 100, 1000])
+def test_a_burst_on_an_idle_cluster_is_served_right_after_an_overload(idle_ms: float) -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(3, 1500)
+        assert "OVERLOADED" in list_outcomes(await server.finish())
+        await passing(idle_ms / 1000)
+        server.results.clear()
+        for _ in range(900 * CAPACITY_PER_MS):
+            server.send()
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+def test_a_long_job_and_the_ordinary_requests_beside_it_are_all_served() -> None:
+    async def scenario() -> list[Result]:
+        server = Server(capacity=5)
+        for _ in range(3500 * server.capacity):
+            server.send(timeout_ms=5000)
+        await server.offer(0.02 / server.capacity, 4000)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("load", [1.2, 2, 4])
+def test_work_that_fits_its_timeout_is_served_however_it_arrives(load: float) -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(load, int(0.95 * TIMEOUT_MS / load))
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
+def test_a_slight_overload_times_no_request_out() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(1.1, 12_000)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok", "OVERLOADED"}
 
 
 @pytest.mark.slow
@@ -136,18 +275,6 @@ def test_responses_in_bursts_are_not_taken_for_a_higher_capacity() -> None:
     late = Counter(each.outcome for each in run_virtually(scenario()) if each.sent_ms > 1000)
     assert late.keys() == {"ok", "OVERLOADED"}
     assert late["ok"] > 0.7 * 3000 * CAPACITY_PER_MS
-
-
-def test_a_burst_that_fits_its_timeout_is_not_shed() -> None:
-    async def scenario() -> list[Result]:
-        server = Server()
-        await server.offer(3, 500)
-        await passing(2)
-        server.results.clear()
-        await asyncio.gather(*(server.send() for _ in range(900 * CAPACITY_PER_MS)))
-        return server.results
-
-    assert {each.outcome for each in run_virtually(scenario())} == {"ok"}
 
 
 def test_a_short_stall_is_not_taken_for_the_capacity() -> None:
@@ -259,21 +386,12 @@ def test_any_number_of_tasks_in_one_turn_are_rejected_early() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_succeeded", [True, False])
-def test_a_long_turn_of_the_loop_does_not_end_an_overload(has_succeeded: bool) -> None:
+def test_an_overload_that_begins_in_a_stall_does_not_time_requests_out_for_ever() -> None:
     async def scenario() -> list[Result]:
-        server, loop = Server(), asyncio.get_running_loop()
-        if has_succeeded:
-            await server.offer(3, 1500)
-        else:
-            server.free_ms = 1.5 * TIMEOUT_MS
-            await server.offer(1, 200)
-        while server.calls.in_flight:
-            await passing(0.01)
-        loop.pass_by(3)
-        await passing(0.001)
-        server.results.clear()
-        await asyncio.gather(*(server.send() for _ in range(3000 * CAPACITY_PER_MS)))
-        return server.results
+        server = Server()
+        server.free_ms = 1.5 * TIMEOUT_MS
+        await server.offer(2, 7000)
+        return await server.finish()
 
-    assert {each.outcome for each in run_virtually(scenario())} == {"ok", "OVERLOADED"}
+    results = run_virtually(scenario())
+    assert list_outcomes([each for each in results if each.sent_ms > 5000]) == {"ok", "OVERLOADED"}

@@ -15,6 +15,7 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import RAW, CannotDecode, Database, DeadlineExceeded, Unavailable, connect
+from dynamo_client._cluster.admission import Admission
 
 KEYS = [f"k{number}" for number in range(10)]
 ALL_KEYS = ItemKey(b"\x00"), ItemKey(b"\xff" * 9)
@@ -173,8 +174,8 @@ async def test_the_gets_of_a_sent_group_are_not_shed_when_it_splits(
     calls, keys = db._router.calls, [f"absent {number}" for number in range(2 * LIMIT_MIN)]
 
     def refuse_and_overload(node: FakeNode, link: Link, message: Raw) -> None:
-        calls.admission.slots, calls.admission.overload_ticks = 1.0, 1
-        calls.admission._refused_left_ms = 30_000
+        calls.admission = Admission(calls.now_ms())
+        calls.admission.growth_ms = 30_000
         refuse_all(node, link, message)
 
     for node in cluster.nodes.values():
