@@ -958,11 +958,17 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
             operations.check(place, payload)
             if calls.early_rejections:
                 operations.reject_if_overloaded(deadline_ms)
-        now_ms = calls.now_ms()
-        operation = operations.router.clock.operation(now_ms) if first is None else first.operation
-        self._latest_write = place, operation
+        slots = operations.router.slots
+        item = place.table.id, place.key, place.sort_key
+        if not slots.enter(item) and first is None:
+            self._latest_write = None
+            await slots.wait(item, deadline_ms)
         response: Any = first
         try:
+            now_ms = calls.now_ms()
+            clock = operations.router.clock
+            operation = slots.take(clock.operation(now_ms)) if first is None else first.operation
+            self._latest_write = place, operation
             if may_group and not calls.is_caller_blocked:
                 write = new_tuple(RegisterWrite, (place, expected, payload, ttl_ms))
                 grouped = join_put_group(
@@ -971,17 +977,18 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                 if grouped is not None:
                     response, now_ms = await grouped, calls.now_ms()
             if response is None:
-                table, key, sort_key, _, _ = place
-                body = table.id, key, sort_key, expected, payload, operation
+                body = *item, expected, payload, operation
                 response = operations.first_round.write(
-                    STRONG_PUT, body, (ttl_ms,), place, now_ms, deadline_ms, table.w
+                    STRONG_PUT, body, (ttl_ms,), place, now_ms, deadline_ms, place.table.w
                 )
                 if type(response) is CoordinatedCall:
                     response = await calls.join(response)
             if type(response) is not StrongResponse:
                 write = RegisterWrite(place, expected, payload, ttl_ms)
                 response = await self._retry_write(write, ttl, operation, response, deadline_ms)
+            slots.release(operation)
         finally:
+            slots.leave(item)
             if CACHED_SINCE_S:
                 record_write(self.name, place.key, place.sort_key)
         applied: StrongResponse = response

@@ -56,8 +56,8 @@ from dynamo.model.round_trips import RoundTrips
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
-from dynamo.protocol import V_DISK_RESERVE
-from dynamo.records.record import RetryWindow
+from dynamo.protocol import V_DISK_RESERVE, V_PUT_RECEIPTS
+from dynamo.records.record import RETRIED_FACTOR, RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
 from dynamo.strong.edits import decide_edit, forget_removed
@@ -88,7 +88,6 @@ from dynamo.strong.requests import (
     read,
 )
 from dynamo.strong.reserve import NO_ROOM, adds_data, surely_adds_data
-from dynamo.strong.retention import widen_window
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
@@ -193,6 +192,7 @@ class Proposer:
             window,
             expiry_clock_ms,
         )
+        self._wide_window = window._replace(operations_max=RETRIED_FACTOR * window.operations_max)
         self._check_entry = check_entry
         self._round_trips: RoundTrips = state.peers.round_trips
         self._items: dict[ItemKey, _ItemQueue] = {}
@@ -493,9 +493,7 @@ class Proposer:
     def _name_table(self, item: _ItemQueue) -> str:
         return self._state.tables[table_of_key(item.key)].name
 
-    def _apply(
-        self, register: Register, request: StrongRequest, window: RetryWindow
-    ) -> tuple[Register, ChangeOutcome]:
+    def _apply(self, register: Register, request: StrongRequest) -> tuple[Register, ChangeOutcome]:
         """Return the register after a request, and the request's outcome."""
         if request.change is None:
             if request.reinstatement is not None:
@@ -505,10 +503,12 @@ class Proposer:
             return register, read(request, register)
         change = request.change._replace(retried=True) if request.tried else request.change
         if request.increment is not None:
-            return decide_increment(register, change, request.increment, window)
+            return decide_increment(register, change, request.increment, self._window)
         if request.edit is not None:
-            return decide_edit(register, change, request.edit, window)
-        return decide(register, change, window)
+            return decide_edit(register, change, request.edit, self._window)
+        if self._state.protocol < V_PUT_RECEIPTS:  # an older proposer would miss a put's receipt
+            return decide(register, change, self._wide_window, uses_slots=False)
+        return decide(register, change, self._window)
 
     def _refuse(
         self, item: _ItemQueue, request: StrongRequest, before: Register, after: Register
@@ -545,15 +545,12 @@ class Proposer:
         waiting, item.waiting = item.waiting, []
         if len(waiting) > 1:
             waiting.sort(key=_batch_order)
-        window = self._window
-        if len(register.outcomes) + len(waiting) > window.operations_max:
-            register, window = widen_window(register, waiting, window, item.rejections > 0)
         effects: list[Effect] = []
         for request in filter(_is_open, waiting):
             if request.change is not None and (item.waiting or register.is_full):
                 item.waiting.append(request)
                 continue
-            after, outcome = self._apply(register, request, window)
+            after, outcome = self._apply(register, request)
             if (refusal := self._refuse(item, request, register, after)) is not None:
                 effects += self._requests.fail(request, refusal, now_ms)
                 continue
@@ -576,9 +573,7 @@ class Proposer:
         if not self.must_keep(expired) or any(map(_writes, item.waiting)):
             return False
         hidden = hide_value(expired)
-        item.proposed = [
-            (each, self._apply(hidden, each, self._window)[1]) for each in item.waiting
-        ]
+        item.proposed = [(each, self._apply(hidden, each)[1]) for each in item.waiting]
         item.waiting = []
         return True
 

@@ -1,4 +1,4 @@
-"""The results of an item's recent increments and edits, for their retries.
+"""The results of an item's recent writes, for their retries.
 
     operation id = stamp (8 bytes) + slot (12)
     receipt = operation id + verdict (1) + number (8)
@@ -16,9 +16,10 @@ each sorted by stamp.
 The receipts are stored as one long operation id, because older clients decode registers for backups
 and would reject a new field.
 
-See design/strong-tables.md#increments.
+See design/strong-tables.md#receipts.
 """
 
+from bisect import bisect_left
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -68,8 +69,10 @@ def add_receipt(receipts: bytes, receipt: Receipt) -> bytes:
     start, at = 0, _find_keyed(receipts)
     if is_keyed(operation):
         start, at = at, len(receipts)
-    while at > start and receipts[at - RECEIPT_BYTES : at] > operation:
-        at -= RECEIPT_BYTES
+    if at > start and receipts[at - RECEIPT_BYTES : at] > operation:
+        offsets = range(start, at, RECEIPT_BYTES)
+        place = bisect_left(offsets, bytes(operation), key=lambda at: receipts[at : at + _ID_BYTES])
+        at = start + place * RECEIPT_BYTES
     return receipts[:at] + _FORMAT.pack(*receipt) + receipts[at:]
 
 

@@ -33,9 +33,12 @@ from dynamo.records.restamping import restamp
 from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register, unpack_removed
 from dynamo.strong.receipts import (
     RECEIPT_BYTES,
+    Receipt,
+    add_receipt,
     find_newest_stamp,
     find_receipt,
     has_keyed,
+    list_receipts,
     prune_receipts,
 )
 from dynamo.util.tuples import new_tuple
@@ -72,6 +75,11 @@ class Verdict(IntEnum):
     """The last three refuse an increment or an edit."""
 
 
+PUT_VERDICT: Final = int(Verdict.CONFLICT)
+"""Marks the receipt of a put, whose number is the version that it made, or 0. To an increment with
+the same id, it says that the id is spent."""
+
+
 class RegisterChange(NamedTuple):
     """Put `payload`, or delete with None, if the register has the expected version."""
 
@@ -102,7 +110,8 @@ class Register(NamedTuple):
     floor: int = 0
     """The stamp of the newest operation that was forgotten."""
     outcomes: Outcomes = ()
-    """(operation id, resulting version), oldest first. Version 0 marks a fenced operation."""
+    """(operation id, resulting version) of fences and of puts without a receipt, oldest first.
+    Version 0 marks a fenced operation."""
     base: BallotFields = (0, 0, "")
     """The ballot of the newest register before this one that is known to be decided."""
     steps: tuple[bytes | None, ...] | None = None
@@ -110,7 +119,7 @@ class Register(NamedTuple):
     expires_ms: int = 0
     """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
     receipts: bytes = b""
-    """The outcomes of increments and edits (see `receipts`)."""
+    """The outcomes of increments, edits and puts without an idempotency key (see `receipts`)."""
     removed: tuple[tuple[OperationId, bytes], ...] = ()
     """The values that retries of recent pops must return (see `edits`). It implies receipts."""
 
@@ -164,57 +173,91 @@ def report_current(
 
 
 def decide(
-    register: Register, change: RegisterChange, window: RetryWindow
+    register: Register, change: RegisterChange, window: RetryWindow, *, uses_slots: bool = True
 ) -> tuple[Register, ChangeOutcome]:
-    """Return the register after the change, and the outcome."""
+    """Return the register after the change, and the outcome.
+
+    Without `uses_slots` the outcome goes where releases before protocol 18 look for it.
+    """
     operation, expected, payload, retried, expires_ms, keeps_expiry = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
-    changes, current, floor, outcomes, base, steps, _, receipts, removed = register
+    changes, current, _, _, base, steps, _, _, removed = register
     if (recorded := find_version(register, operation)) is not None:
         return register, _recorded_outcome(register, recorded)
-    if expected == NEVER and (found := _look_up(register, operation)) is not None:
+    if (found := _look_up(register, operation, expected)) is not None:
         return register, found
-    stamp = operation_stamp(operation)
-    if stamp <= floor:
+    if operation_stamp(operation) <= register.floor:
         return register, ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
-    if is_keyed(operation):
-        newest = register.newest_stamp
-        if (newest - stamp) >> _LOGICAL_BITS > window.retry_window_ms:
-            # After clocks were set back, the key would be the oldest id and be forgotten first.
-            operation = restamp(operation, newest + 1)
+    uses_slots = uses_slots and expected != NEVER and not is_keyed(operation)
     if expected != ANY_VERSION and expected != register.version:
         # A past version can never match again. An absent item or a future version can.
         is_past = 0 < expected <= changes
         conflict = report_current(register, Verdict.CONFLICT, register.version, retried or is_past)
         if retried and not is_past:
-            outcomes, floor = _add_outcome(outcomes, floor, (operation, 0), window)
-            register = register._replace(outcomes=outcomes, floor=floor)
+            floor, outcomes, receipts = _remember(register, operation, 0, window, uses_slots)
+            register = register._replace(floor=floor, outcomes=outcomes, receipts=receipts)
         return register, conflict
     version = changes + 1
     if keeps_expiry and current is not None:
         expires_ms = register.expires_ms
     steps = () if steps is None else (*steps, current)
-    if receipts:
-        receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
-        floor = max(floor, dropped)
-    outcomes, floor = _add_outcome(outcomes, floor, (operation, version), window)
+    floor, outcomes, receipts = _remember(register, operation, version, window, uses_slots)
     fields = version, payload, floor, outcomes, base, steps, expires_ms, receipts, removed
     applied = new_tuple(ChangeOutcome, (Verdict.APPLIED, version, None, True, expires_ms))
     return new_tuple(Register, fields), applied
 
 
-def _look_up(register: Register, operation: OperationId) -> ChangeOutcome | None:
-    """Answer an outcome lookup from the receipts; None if the operation can be fenced."""
+def _remember(
+    register: Register, operation: OperationId, version: int, window: RetryWindow, uses_slots: bool
+) -> tuple[int, Outcomes, bytes]:
+    """Return the floor, the outcomes and the receipts with a put's outcome among them."""
+    outcomes = register.outcomes
+    receipts = register.receipts
+    stamp = operation_stamp(operation)
+    if is_keyed(operation):
+        newest = register.newest_stamp
+        if (newest - stamp) >> _LOGICAL_BITS > window.retry_window_ms:
+            # After clocks were set back, the key would be the oldest id and be forgotten first.
+            operation = restamp(operation, newest + 1)
+    if uses_slots:
+        receipts = add_receipt(receipts, new_tuple(Receipt, (operation, PUT_VERDICT, version)))
+    else:
+        outcomes = tuple(sorted((*outcomes, (operation, version))))
+    floor = register.floor
+    if len(outcomes) > REMEMBERED_MIN:
+        outcomes, floor = _prune_outcomes(outcomes, floor, stamp, window)
+    if receipts:
+        receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
+        floor = max(floor, dropped)
+    return floor, outcomes, receipts
+
+
+def _look_up(register: Register, operation: OperationId, expected: int) -> ChangeOutcome | None:
+    """Answer a put or an outcome lookup from the receipts; None if they know nothing of it."""
     receipt = find_receipt(register.receipts, operation)
+    is_lookup = expected == NEVER
     if receipt is not None and receipt.answers(operation):
+        if receipt.verdict == PUT_VERDICT:
+            return _recorded_outcome(register, receipt.number)
         is_applied = receipt.verdict == Verdict.APPLIED  # it has no version; a lookup needs none
-        return _recorded_outcome(register, register.changes if is_applied else 0)
-    is_overwritten = receipt is not None and operation < receipt.operation
+        if is_lookup:
+            return _recorded_outcome(register, register.changes if is_applied else 0)
+        if not is_keyed(operation):  # the put must not replace the receipt of an increment
+            return _recorded_outcome(register, 0)
+    elif receipt is not None and operation < receipt.operation:
+        return ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
-    if is_overwritten or (register.floor and is_keyed(operation)):
+    if is_lookup and register.floor and is_keyed(operation):
         return ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
     return None
+
+
+def list_puts(register: Register) -> list[tuple[OperationId, int]]:
+    """Return the id and the version of each applied put that the register remembers."""
+    receipts = [each for each in list_receipts(register.receipts) if each.verdict == PUT_VERDICT]
+    outcomes = [*register.outcomes, *[(each.operation, each.number) for each in receipts]]
+    return sorted([outcome for outcome in outcomes if outcome[1]])
 
 
 def find_version(register: Register, operation: OperationId) -> int | None:
@@ -301,16 +344,12 @@ def _recorded_outcome(register: Register, version: int) -> ChangeOutcome:
     return report_current(register, Verdict.CONFLICT, register.version)
 
 
-def _add_outcome(
-    before: Outcomes, floor: int, outcome: tuple[OperationId, int], window: RetryWindow
+def _prune_outcomes(
+    before: Outcomes, floor: int, stamp: int, window: RetryWindow
 ) -> tuple[Outcomes, int]:
-    """Add an outcome and evict those outside the window. Also return a floor that covers them."""
-    outcomes = [*before, outcome]
-    if before and outcome < before[-1]:
-        outcomes.sort()
-    if len(outcomes) <= REMEMBERED_MIN:
-        return tuple(outcomes), floor
-    newest_ms = operation_stamp(outcomes[-1][0]) >> _LOGICAL_BITS
+    """Evict the outcomes that are outside the window at `stamp`, and raise the floor over them."""
+    outcomes = [*before]
+    newest_ms = max(stamp, operation_stamp(outcomes[-1][0])) >> _LOGICAL_BITS
     plain = list_unkeyed([*map(_get_operation, outcomes)])
     dropped = _outdated(plain, newest_ms, window)
     if len(plain) < len(outcomes):

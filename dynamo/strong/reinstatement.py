@@ -10,14 +10,14 @@ See design/storage.md#recovery-of-unreplicated-items.
 
 from dynamo.messages.events import Reinstate
 from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, list_receipts
-from dynamo.strong.register import ChangeOutcome, Register, Verdict, decode_register
+from dynamo.strong.register import ChangeOutcome, Register, Verdict, decode_register, list_puts
 
 
 def is_unwritten(register: Register) -> bool:
     """Return whether the item is absent, and its register remembers no applied change."""
     if register.payload is not None or _list_increments(register):
         return False
-    return not any(version for _, version in register.outcomes)
+    return not list_puts(register)
 
 
 def descends_from(register: Register, old: Register) -> bool:
@@ -27,8 +27,8 @@ def descends_from(register: Register, old: Register) -> bool:
         # A later receipt of the slot proves nothing: its caller may have outlived the register.
         if find_receipt(register.receipts, last.operation) == last:
             return True
-    applied = [outcome for outcome in old.outcomes if outcome[1]]
-    return bool(applied) and applied[-1] in register.outcomes
+    applied = list_puts(old)
+    return bool(applied) and applied[-1] in list_puts(register)
 
 
 def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOutcome]:

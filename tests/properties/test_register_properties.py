@@ -18,6 +18,7 @@ from dynamo.strong.register import (
     decide,
     decode_register,
     encode_register,
+    list_puts,
 )
 
 WINDOW = RetryWindow(operations_max=400, retry_window_ms=10_000)
@@ -109,7 +110,7 @@ class World:
         """Assert that versions are unique and that the value includes all earlier decisions."""
         assert self.versions.setdefault(version, (proposer, operation)) == (proposer, operation)
         register = decode_register(won.value)
-        known = {number for _, number in register.outcomes}
+        known = {number for _, number in list_puts(register)}
         assert {number for number in self.versions if number <= register.changes} <= known
         self.most = max(self.most, register.changes)
 

@@ -14,7 +14,6 @@ from dynamo.model.workers import node_of
 from dynamo.ring.hashing import PARTITIONS_MAX
 from dynamo.ring.ring import Region
 from dynamo.strong.home import rank_by_home
-from dynamo.strong.slots import Slots
 from dynamo.wire import Hello
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.clock import NODES_COMPARED, ClusterClock
@@ -28,6 +27,7 @@ from dynamo_client._cluster.relays import Relays
 from dynamo_client._cluster.slow_nodes import SlowNodeMonitor
 from dynamo_client._cluster.table_history import TableHistory
 from dynamo_client._cluster.view import View, parse_view
+from dynamo_client._cluster.write_slots import WriteSlots
 
 EAGER_MAX = 16
 """A ring or local region up to this size is fully connected at once; a larger one on demand."""
@@ -65,7 +65,7 @@ class Router:
         """Counts the changes of the epoch and of the region in use, either of which reroutes."""
         self.on_regions: Callable[[], None] = lambda: None
         """Called for each view that has regions."""
-        self.slots = Slots()
+        self.slots = WriteSlots(calls)
         self.inactive_until_ms: dict[int, float] = {}
         """Until when a protocol counts as not active in the cluster, after a node's refusal."""
         self.relays = Relays(links, calls)

@@ -16,7 +16,7 @@ from dynamo.protocol import V_REGISTER_QUERIES
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import decode_register
+from dynamo.strong.register import decode_register, list_puts
 from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -62,8 +62,8 @@ async def read_register_stamp(
     peer = pick_available(owners, (), router.calls.now_ms(), to_write=True)
     with suppress(DynamoError):
         if peer is not None and (state := await _read_state(router, peer, key, deadline_ms)):
-            outcomes = decode_register(state.value or b"").outcomes
-            return next((operation_stamp(id) for id, made in outcomes if made == version), 0)
+            puts = list_puts(decode_register(state.value or b""))
+            return next((operation_stamp(id) for id, made in puts if made == version), 0)
     return 0
 
 

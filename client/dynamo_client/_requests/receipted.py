@@ -48,8 +48,11 @@ async def send_receipted(
         if peer.link is not None and peer.link.version < protocol:
             return None
     operations.reject_if_overloaded(deadline_ms)
-    operation = router.slots.take(operations.new_operation(0))
+    item = place.table.id, place.key, place.sort_key
+    if not router.slots.enter(item):
+        await router.slots.wait(item, deadline_ms)
     try:
+        operation = router.slots.take(operations.new_operation(0))
         while True:
             body = (*fields, operation)
             response = await operations.call_coordinator(
@@ -67,6 +70,7 @@ async def send_receipted(
                 raise write_error(response, place, operation)
             operation = restamp(operations.new_operation(0), response.required_stamp)
     finally:
+        router.slots.leave(item)
         if CACHED_SINCE_S:
             record_write(place.table.name, place.key, place.sort_key)
 

@@ -12,15 +12,21 @@ async def send_touch(
 ) -> StrongResponse:
     """Return the verdict. Raises DynamoError, after which the outcome is unknown."""
     slots = operations.router.slots
-    operation = slots.take(operations.new_operation(0))
-    while True:
-        response = await operations.call_coordinator(
-            STRONG_TOUCH, place, (expected, ttl_ms, operation), deadline_ms, is_write=True
-        )
-        if type(response) is StrongResponse:
-            slots.release(operation)
-            return response
-        if response.code != Code.WRITE_TOO_OLD:
-            raise response._replace(unknown=True).error()
-        # The item refuses the old id from now on, and extending twice within one call is harmless.
-        operation = restamp(operations.new_operation(0), response.required_stamp)
+    item = place.table.id, place.key, place.sort_key
+    if not slots.enter(item):
+        await slots.wait(item, deadline_ms)
+    try:
+        operation = slots.take(operations.new_operation(0))
+        while True:
+            response = await operations.call_coordinator(
+                STRONG_TOUCH, place, (expected, ttl_ms, operation), deadline_ms, is_write=True
+            )
+            if type(response) is StrongResponse:
+                slots.release(operation)
+                return response
+            if response.code != Code.WRITE_TOO_OLD:
+                raise response._replace(unknown=True).error()
+            # The item refuses the old id from now on, and extending twice in one call is harmless.
+            operation = restamp(operations.new_operation(0), response.required_stamp)
+    finally:
+        slots.leave(item)

@@ -61,7 +61,7 @@ STREAMS: tuple[Bound, ...] = (
         f"{_KEYS_TEST}::test_a_checkpoint_keeps_the_newest_records_of_registers",
     ),
     Bound(
-        "results of an item's `increment`, `pop` and `expire` calls, kept for retries",
+        "results of a strong item's writes, kept for retries",
         ("dynamo.strong.receipts:RECEIPTS_MAX",),
         "the oldest is dropped, and the item then refuses operations that are as old",
         "",
@@ -75,11 +75,18 @@ STREAMS: tuple[Bound, ...] = (
         "unit/dynamo/strong/test_register_edits.py::test_removed_values_are_bounded",
     ),
     Bound(
-        "operation ids that a client keeps for reuse by later increments",
+        "operation ids that a client keeps for reuse by later strong writes",
         ("dynamo.strong.slots:IDLE_SLOTS_MAX",),
         "further ids are not reused",
         "",
         "unit/dynamo/strong/test_increment_receipts.py::test_idle_slots_are_bounded",
+    ),
+    Bound(
+        "a client's strong writes in flight for one item",
+        ("dynamo_client._cluster.write_slots:ITEM_SLOTS_MAX",),
+        "further ones wait in the client until their deadline",
+        "",
+        "unit/dynamo_client/_cluster/test_write_slots.py::test_writes_beyond_the_slots_take_turns",
     ),
     Bound(
         "intermediate versions per Paxos round",

@@ -71,6 +71,8 @@ def read_after_late_attempt(stock: int) -> int:
             left = await table.increment("stock", -1, minimum=0, timeout_ms=5000)
             await table.increment("stock", 10 - left)
         except OutOfBounds:
+            # A put in the sale's slot would also stop the late attempt.
+            db._router.slots.take(db._operations.new_operation(0))
             await table.put("stock", 10)
         send(*held[0])
         await simulation.passing(200)

@@ -6,7 +6,7 @@ from dynamo.coordination.writes import documents
 from dynamo.errors import Code
 from dynamo.messages.kv import FAILED
 from dynamo.records.markers import is_marker
-from dynamo.strong import proposers
+from dynamo.strong import receipts
 from dynamo_client._cluster.calls import Calls
 from mutations.mutation import Mutation
 
@@ -38,10 +38,10 @@ MUTATIONS = {
         _PAUSE._replace(kind="lww", empties_budgets=True, fault="stop", duration_ms=0),
         "use another node",
     ),
-    "a busy strong item keeps few ids": (
+    "a busy strong item keeps few receipts": (
         Mutation(
             "The retries after a short pause are too old to deduplicate.",
-            ((proposers, "widen_window", lambda register, _, window, __: (register, window)),),
+            ((receipts, "RECEIPTS_MAX", receipts.RECEIPTS_MIN),),
             seed=3,
         ),
         _PAUSE._replace(kind="strong", wear="hot_item", lead_ms=40),

@@ -103,9 +103,9 @@ _decide = decide
 
 
 def _decide_without_deduplication(
-    register: Register, change: RegisterChange, window: RetryWindow
+    register: Register, change: RegisterChange, window: RetryWindow, **options: bool
 ) -> tuple[Register, ChangeOutcome]:
-    return _decide(register._replace(outcomes=(), floor=0), change, window)
+    return _decide(register._replace(outcomes=(), receipts=b"", floor=0), change, window, **options)
 
 
 _promised = WriteRound.promised

@@ -129,6 +129,7 @@ class StrongPutBatch:
             response = self._responses[at]
             if type(response) is StrongResponse and response.verdict != _CONFLICT:
                 results[index] = response.version
+                self._router.slots.release(self._rows[at][4])
             else:
                 left[index] = self.find_outcome(at, ending)
         return left
@@ -336,6 +337,6 @@ def _plan_batches(
         if batch is None:
             batch = filling[peer] = StrongPutBatch(router, peer, place, deadline_ms)
             batches.append(batch)
-        if batch.add(index, write, clock.operation(now_ms)) == ITEMS_AT_ONCE_MAX:
+        if batch.add(index, write, router.slots.take(clock.operation(now_ms))) == ITEMS_AT_ONCE_MAX:
             del filling[peer]
     return batches, alone

@@ -82,17 +82,18 @@ class RegisterHistories:
             yield "collect", _store(state, floor)
 
     def _list_new_calls(self, state):
-        """A call with a receipt may use the slot of one that has its answer."""
+        """A call may use the slot of one that has its answer."""
         count, version = len(state.calls), state.register.version
         busy = {call.slot for call in state.calls if len(call.answer) < 2 or call.has_key}
-        idle = {call.slot for call in state.calls if call.action not in ("put", "delete")} - busy
-        forms = [("put", ANY_VERSION, count), ("put", version, count), ("delete", version, count)]
-        forms += [("increment", ANY_VERSION, slot) for slot in (count, *idle)]
+        idle = {call.slot for call in state.calls} - busy
+        writes = [("put", ANY_VERSION), ("put", version), ("delete", version)]
+        writes.append(("increment", ANY_VERSION))
+        forms = [(*write, slot) for write in writes for slot in (count, *idle)]
         if self.bounds.edits:
             edits = dict.fromkeys(
                 [("pop", version), ("pop", 0), ("retime", ANY_VERSION), ("extend", ANY_VERSION)]
             )
-            forms[1:] = [(*edit, slot) for edit in edits for slot in (count, *idle)]
+            forms[1 + len(idle) :] = [(*edit, slot) for edit in edits for slot in (count, *idle)]
         for action, expected, slot in forms:
             for has_key, behind_ms in (False, 0), (False, SKEW_MS), (True, 0):
                 if slot == count or not (has_key or behind_ms):

@@ -1,8 +1,13 @@
 """Versions, conflicts and deduplication in a register."""
 
+from itertools import product
+
+import pytest
+
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.types import OperationId
 from dynamo.records.record import RetryWindow, operation_id
+from dynamo.strong import receipts
 from dynamo.strong.register import (
     ANY_VERSION,
     EMPTY,
@@ -16,6 +21,7 @@ from dynamo.strong.register import (
     decide,
     decode_register,
     encode_register,
+    list_puts,
 )
 
 WINDOW = RetryWindow(operations_max=12, retry_window_ms=10_000)
@@ -98,9 +104,10 @@ def test_outcome_lookup_fences_the_operation() -> None:
     assert outcome == ChangeOutcome(Verdict.APPLIED, 1, expires_ms=NOT_REPORTED)
 
 
-def test_forgotten_operation_is_not_reapplied() -> None:
+def test_forgotten_operation_is_not_reapplied(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 12)
     register, _ = apply_all(EMPTY, *map(put, range(1, 15)))
-    assert len(register.outcomes) == 12
+    assert len(list_puts(register)) == 12
     before = register
     register, outcome = apply_all(register, put(2, b"late"))
     assert (register, outcome.verdict) == (before, Verdict.FORGOTTEN)
@@ -109,8 +116,38 @@ def test_forgotten_operation_is_not_reapplied() -> None:
 def test_minimum_history_is_kept_regardless_of_age() -> None:
     old, new = range(8), operation(9, at_ms=2_000_000)
     register, _ = apply_all(EMPTY, *map(put, old), RegisterChange(new, ANY_VERSION, b"x"))
+    assert len(list_puts(register)) == 8
+    assert list_puts(register)[-1] == (new, 9)
+
+
+def build_slot_put(number: int) -> RegisterChange:
+    return RegisterChange(operation_id(1_000_000 << 16 | number, 7, 0), ANY_VERSION, b"x", True)
+
+
+def test_puts_of_one_slot_leave_one_receipt_and_push_out_no_other() -> None:
+    register, _ = apply_all(EMPTY, put(1), *map(build_slot_put, range(2, 2000)))
+    assert len(list_puts(register)) == 2
+    assert apply_all(register, put(1))[1][:2] == (Verdict.APPLIED, 1)
+
+
+@pytest.mark.parametrize("formats", [*product([False, True], repeat=3)])
+def test_no_put_is_applied_twice_while_the_protocol_changes(formats: tuple[bool, ...]) -> None:
+    register = EMPTY
+    for number, uses_slots in enumerate(formats, 1):
+        register, _ = decide(register, build_slot_put(number), WINDOW, uses_slots=uses_slots)
+    for number, uses_slots in product((1, 2, 3), (False, True)):
+        after, outcome = decide(register, build_slot_put(number), WINDOW, uses_slots=uses_slots)
+        assert after == register
+        assert outcome.verdict is Verdict.FORGOTTEN or outcome[:2] == (Verdict.APPLIED, number)
+
+
+def test_puts_from_before_an_upgrade_are_forgotten_in_time() -> None:
+    register = EMPTY
+    for number in range(1, 13):
+        register, _ = decide(register, put(number), WINDOW, uses_slots=False)
+    assert (len(register.outcomes), register.receipts) == (12, b"")
+    register, _ = apply_all(register, RegisterChange(operation(13, 2_000_000), ANY_VERSION, b"x"))
     assert len(register.outcomes) == 8
-    assert register.outcomes[-1] == (new, 9)
 
 
 def test_future_stamp_does_not_block_other_writers() -> None:

@@ -42,14 +42,14 @@ def test_former_owner_deletes_registers_after_the_change() -> None:
         assert cluster.ask(N1, get).version == 1
 
 
-@pytest.mark.parametrize(("gap_ms", "most"), [(60_000, 300), (1, 1600)])
-def test_deleted_item_size_is_bounded(gap_ms: int, most: int) -> None:
+@pytest.mark.parametrize(("gap_ms", "slots"), [(60_000, DELETES), (1, 8)])
+def test_deleted_item_size_is_bounded(gap_ms: int, slots: int) -> None:
     cluster = MembershipCluster()
     for number in range(1, DELETES + 1):
-        operation = operation_id(1 << 40 | number * gap_ms << 16, 1, number)
+        operation = operation_id(1 << 40 | number * gap_ms << 16, 1, number % slots)
         change = (ANY_VERSION, None if number == DELETES else b"v" * 1000, operation)
         put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, KEYS[0], b"", *change)
         assert cluster.ask(N1, put).version == number
     left = cluster.stores[N1].get(register_key(item(cluster, KEYS[0])))
     assert left is not None
-    assert len(left) <= most
+    assert len(left) <= 330

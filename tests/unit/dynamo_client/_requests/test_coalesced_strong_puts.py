@@ -16,7 +16,8 @@ from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, DynamoError, OutcomeUnknown, connect
-from dynamo_client._cluster import calls
+from dynamo_client._cluster import calls, write_slots
+from dynamo_client._cluster.admission import Admission
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX
 
 ALONE = 3
@@ -73,8 +74,9 @@ async def test_puts_of_one_item_are_all_applied(db: Database) -> None:
     ids=["a large value", "a full link"],
 )
 async def test_no_put_overtakes_a_group(
-    cluster: FakeCluster, db: Database, sizes: list[int]
+    cluster: FakeCluster, db: Database, sizes: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(write_slots, "ITEM_SLOTS_MAX", len(sizes))
     for node in cluster.nodes.values():
         node.rule(STRONG_PUTS, silent)
         node.rule(STRONG_PUT, silent)
@@ -209,7 +211,9 @@ async def test_closing_the_client_ends_the_puts_that_wait_for_their_group(db: Da
 
 @pytest.mark.slow
 async def test_groups_hold_only_what_has_a_slot(cluster: FakeCluster, db: Database) -> None:
-    db._router.calls.admission.slots = LIMIT_MIN
+    calls = db._router.calls
+    calls.admission = Admission(calls.now_ms())
+    calls.admission.slots = LIMIT_MIN
     keys = [f"k{number}" for number in range(LIMIT_MIN + 50)]
     assert await insert(db, keys) == [1] * len(keys)
     assert LIMIT_MIN // 2 < count_grouped(cluster) <= LIMIT_MIN
