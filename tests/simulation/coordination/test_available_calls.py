@@ -10,6 +10,7 @@ import pytest
 from mutations.availability import MUTATIONS
 from mutations.mutation import apply_mutation
 from scenarios.availability_simulation.calls import KINDS, STORED_KEYS, build_calls, store_items
+from scenarios.availability_simulation.pressure import PRESSURES
 from scenarios.availability_simulation.rule import (
     EXCEPTIONS,
     HEALTHY_SHARE,
@@ -20,6 +21,7 @@ from scenarios.availability_simulation.rule import (
 )
 from scenarios.availability_simulation.scenario import (
     AvailabilityScenario,
+    Step,
     build_simulation,
     draw_plan,
 )
@@ -27,7 +29,10 @@ from scenarios.availability_simulation.scenario import (
 import dynamo_client
 from dynamo.errors import Code, Failure
 from dynamo.model.table_config import ConflictRule
+from dynamo.testing.cluster.store import Violation
 from dynamo_client import OutcomeUnknown, Table, Unavailable, documents
+from dynamo_client._cluster.calls import Calls
+from dynamo_client._cluster.write_slots import WriteSlots
 
 LIMITATIONS = Path(__file__).parents[3] / "docs/reference/limitations.md"
 SEARCH_SEEDS = 20
@@ -57,14 +62,36 @@ REFUSED = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [784, 904], ids=["a starting node", "uneven links, no budget"])
 def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
-    AvailabilityScenario(seed).run()
+    AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
 
 
 @pytest.mark.slow
 @pytest.mark.rotating(3)
 @pytest.mark.parametrize("seed", [0, 3, 7, 10, 11, 13])
 def test_faults_in_a_row_fail_no_call(seed):
-    AvailabilityScenario(seed).run()
+    AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
+
+
+@pytest.mark.slow
+@pytest.mark.rotating(2)
+@pytest.mark.parametrize("pressure", PRESSURES)
+def test_only_an_overload_fails_calls(pressure):
+    AvailabilityScenario(0, plan=draw_plan(0)._replace(steps=(), pressures=(pressure,))).run()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("owner", "method", "kind"), [(WriteSlots, "leave", "strong"), (Calls, "end_group", "lww")]
+)
+def test_a_leak_of_slots_is_detected(owner, method, kind, monkeypatch):
+    plan = draw_plan(0)._replace(kinds=(kind,), reads="client", steps=(), pressures=())
+    if kind == "lww":
+        plan = plan._replace(pressures=("blocked",))
+    else:
+        plan = plan._replace(steps=(Step("crowd", kind, False, 1, "pause", 40, 0, 0),))
+    monkeypatch.setattr(owner, method, lambda *_: None)
+    with pytest.raises(Violation, match="still holds slots"):
+        AvailabilityScenario(0, plan=plan).run()
 
 
 @pytest.mark.slow
@@ -72,7 +99,7 @@ def test_faults_in_a_row_fail_no_call(seed):
 def test_a_planted_bug_fails_calls(name, record_property):
     mutation, step, error = MUTATIONS[name]
     for seed in (mutation.seed, *range(SEARCH_SEEDS)):
-        plan = draw_plan(seed)._replace(kinds=(step.kind,), steps=(step,) * 3)
+        plan = draw_plan(seed)._replace(kinds=(step.kind,), steps=(step,) * 3, pressures=())
         try:
             with apply_mutation(mutation):
                 AvailabilityScenario(seed, plan=plan).run()

@@ -1,7 +1,7 @@
 """Faults in a row on one long-lived client, with the default settings of the nodes.
 
 a light load of every call of the seed's kinds runs throughout
-wear ─▶ fault ─▶ gap ─▶ wear ─▶ fault ─▶ … ─▶ `rule.py` judges each call that failed
+wear ─▶ fault ─▶ gap ─▶ wear ─▶ fault ─▶ … ─▶ pressure ─▶ `rule.py` judges each call that failed
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from dataclasses import replace
 from random import Random
 from typing import NamedTuple
 
-from simulator.simulated_loop import Simulation, fail_on_logged_errors
+from simulator.simulated_loop import ClientProcess, Simulation, fail_on_logged_errors
 from simulator.simulated_regions import RegionSimulation
 from simulator.simulated_service import NodeService
 
@@ -23,6 +23,7 @@ from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, connect
 from scenarios.availability_simulation.calls import KINDS, build_calls, list_tables, store_items
 from scenarios.availability_simulation.faults import DURATIONS_MS, NodeFaults
+from scenarios.availability_simulation.pressure import PRESSURES, Pressure, check_slots_are_free
 from scenarios.availability_simulation.rule import Checker, Fault
 from scenarios.availability_simulation.wear import WEARS, WORN_KEY, Client, Load
 
@@ -35,6 +36,7 @@ LEADS_MS = (0, 1, 3, 20, 40)
 SECOND_PAUSES_MS = (0, 0, 0, 0, 0, 60, 150, 500)
 BACKGROUND_GAP_MS = 40.0
 CLIENTS = 4
+PRESSURE_COUNTS = (0, 0, 1, 2)
 STORE = OPTIONS._replace(
     memory_bytes_max=16 << 20, segment_bytes=4 << 20, log_bytes_max=16 << 20, slice_bytes=1 << 20
 )
@@ -67,6 +69,7 @@ class Plan(NamedTuple):
     timeout_ms: float
     reads: str
     steps: tuple[Step, ...]
+    pressures: tuple[str, ...] = ()
 
     def describe(self) -> str:
         regions = " in two regions" if self.cluster.regions else ""
@@ -74,7 +77,7 @@ class Plan(NamedTuple):
         return (
             f"{self.cluster.nodes} nodes{regions}, {quorums}, {self.reads} reads, "
             f"timeout {self.timeout_ms} ms, {' and '.join(self.kinds)}; "
-            + "; ".join(step.describe() for step in self.steps)
+            + "; ".join([*(step.describe() for step in self.steps), *self.pressures])
         )
 
 
@@ -109,7 +112,10 @@ def draw_plan(seed: int) -> Plan:
     )
     reads = rng.choice(("client", "client", "server"))
     plan = Plan(cluster, (*kinds,), rng.choice((1000, 1000, 3000)), reads, (*steps,))
-    return _add_region(plan) if Random(f"{seed} regions").random() < REGIONS_SHARE else plan
+    if Random(f"{seed} regions").random() < REGIONS_SHARE:
+        return _add_region(plan)
+    rng = Random(f"{seed} pressures")
+    return plan._replace(pressures=(*rng.sample(PRESSURES, rng.choice(PRESSURE_COUNTS)),))
 
 
 def _add_region(plan: Plan) -> Plan:
@@ -161,6 +167,20 @@ class AvailabilityScenario:
                 background.cancel()
             for kind in filled:
                 await load.top_up(kind)
+            if plan.pressures:
+                process = ClientProcess("c2")
+                await asyncio.create_task(self._press(process), context=process.context)
+            for client in clients:
+                await check_slots_are_free(simulation, client.db)
+
+    async def _press(self, process: ClientProcess) -> None:
+        seeds = [node.seed for node in self.simulation.cluster.config.nodes]
+        async with connect(*seeds, reads=self._plan.reads) as db:
+            await self.simulation.passing(max(GAPS_MS))
+            pressure = Pressure(self.simulation, process, db, self.checker, self.counts)
+            for name in self._plan.pressures:
+                await pressure.run(name)
+            await check_slots_are_free(self.simulation, db)
 
     async def _connect(self, stack: AsyncExitStack) -> list[Client]:
         plan = self._plan
