@@ -215,7 +215,7 @@ async def test_settings_that_the_data_overrides_are_reported(tmp_path: Path) -> 
     assert "cluster.yml" not in (await _read_banner(tmp_path, "--config", file.name))[0]
 
     text = text.replace("\nnodes:\n", f"\nnodes:\n  n2: {{port: {port + 1}, data: elsewhere}}\n")
-    text = text.replace("conflict_rule: siblings}", "conflict_rule: siblings, ttl: 30d}")
+    text = text.replace("conflict_rule: siblings,", "conflict_rule: siblings, ttl: 30d,")
     file.write_text(text.replace("partitions: 256", "partitions: 64"))
     for _ in range(2):  # until they are applied
         banner, _ = await _read_banner(tmp_path, "--config", file.name)
