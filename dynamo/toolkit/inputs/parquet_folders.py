@@ -1,8 +1,14 @@
 """Find the parts of a Parquet data set, and the columns that are only in its folders' names.
 
 The layout is Hive's, which Spark, pandas and DuckDB write too: `sales/year=2024/part-0.parquet`.
-The tests compare the result with that of `pyarrow.dataset`. That is not used here, because it reads
-`zip=01234` as 1234, skips `_id=7/`, and decodes files without the limits of `parquet_probe`.
+
+`pyarrow.dataset` could replace only the parsing of names, so just the tests use it, as a model:
+
+- It decodes without the limits of `parquet_probe`, and drops the columns that the first part lacks.
+- It skips files by prefix, so it either loses `_id=7/` or fails on an unlisted marker such as
+  `_committed_1`. Its option to exclude invalid files also drops a truncated part.
+- It reads `zip=01234` as 1234, unless it is given the columns' names beforehand, as strings. It
+  then refuses a part that also stores such a column as a number.
 """
 
 import os
@@ -47,9 +53,7 @@ def list_parts(folder: Path) -> list[Part]:
     others = [file for file in files if not _is_parquet(file)]
     if len(others) == len(files):
         return []
-    for pattern, problem in _UNUSABLE.items():
-        if any(folder.glob(pattern)):
-            raise InputError(str(folder), None, problem)
+    _check_usable(Path(os.path.abspath(folder)))
     if len(files) > FILES_MAX:
         raise InputError(str(folder), None, f"it has over {FILES_MAX:,} files; name its subfolders")
     if others:
@@ -66,6 +70,15 @@ def find_folder_columns(file: Path) -> FolderColumns:
     columns = _parse_names(_list_outer_names(file.parent))
     _convert_integers([columns])
     return columns
+
+
+def _check_usable(folder: Path) -> None:
+    """The markers are at a table's root, which is above its partitions and Iceberg's `data`."""
+    for pattern, problem in _UNUSABLE.items():
+        if any(folder.glob(pattern)):
+            raise InputError(str(folder), None, problem)
+    if "=" in folder.name or folder.name == "data":
+        _check_usable(folder.parent)
 
 
 def _walk(folder: Path) -> Iterator[Path]:

@@ -154,3 +154,24 @@ def test_a_folder_that_may_not_import_whole_is_refused(
     (tmp_path / other).write_text("{}")
     with pytest.raises(InvalidRequest, match=problem):
         next(RowReader(ImportOptions(key="name")).read(str(tmp_path)))
+
+
+@pytest.mark.parametrize(
+    ("marker", "named", "problem"),
+    [
+        ("_delta_log/0.json", "year=2024/month=1", "Delta Lake"),
+        ("_temporary/0/part.parquet", "year=2024", "not finished"),
+        ("metadata/v1.metadata.json", "data", "Iceberg"),
+        ("metadata/v1.metadata.json", "data/year=2024", "Iceberg"),
+    ],
+)
+def test_a_partition_of_such_a_table_is_refused_too(
+    tmp_path: Path, marker: str, named: str, problem: str
+) -> None:
+    write(tmp_path / named / "a.parquet", name=["a"])
+    write(tmp_path / "copy/a.parquet", name=["a"])
+    (tmp_path / marker).parent.mkdir(parents=True)
+    (tmp_path / marker).write_text("{}")
+    with pytest.raises(InvalidRequest, match=problem):
+        read(tmp_path / named)
+    assert read(tmp_path / "copy") == [{"name": "a"}]
