@@ -4,7 +4,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
 from inspect import iscoroutinefunction
-from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from dynamo.errors import (
     CannotDecode,
@@ -16,6 +16,9 @@ from dynamo.errors import (
 )
 from dynamo_client._requests.arguments import as_flag
 from dynamo_client._requests.ttl import Duration, parse_ttl_ms
+
+if TYPE_CHECKING:
+    from dynamo_client._requests.call_keys import CallKeys
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -82,11 +85,11 @@ class Memoizing(_Results):
         _check_options(ttl, ignore_outages)
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Any:
-            build_key = _prepare_keys(function, name, is_async=True)
+            keys = _prepare_keys(function, name, is_async=True)
 
             @wraps(function)
             async def call(*args: P.args, **kwargs: P.kwargs) -> T:
-                key = build_key(args, kwargs)
+                key = keys.build(args, kwargs)
                 results: list[T] = []
                 may_store = True
                 try:
@@ -109,7 +112,7 @@ class Memoizing(_Results):
                 return result
 
             async def invalidate(*args: P.args, **kwargs: P.kwargs) -> None:
-                await self._delete_result(build_key(args, kwargs))
+                await self._delete_result(keys.build_to_invalidate(args, kwargs))
 
             vars(call)["invalidate"] = invalidate
             return call
@@ -134,11 +137,11 @@ class BlockingMemoizing(_Results):
         _check_options(ttl, ignore_outages)
 
         def decorate(function: Callable[P, T]) -> Any:
-            build_key = _prepare_keys(function, name, is_async=False)
+            keys = _prepare_keys(function, name, is_async=False)
 
             @wraps(function)
             def call(*args: P.args, **kwargs: P.kwargs) -> T:
-                key = build_key(args, kwargs)
+                key = keys.build(args, kwargs)
                 results: list[T] = []
                 may_store = True
                 try:
@@ -161,7 +164,7 @@ class BlockingMemoizing(_Results):
                 return result
 
             def invalidate(*args: P.args, **kwargs: P.kwargs) -> None:
-                self._delete_result(build_key(args, kwargs))
+                self._delete_result(keys.build_to_invalidate(args, kwargs))
 
             vars(call)["invalidate"] = invalidate
             return call
@@ -184,9 +187,7 @@ def _check_options(ttl: object, ignore_outages: object) -> None:
     as_flag("ignore_outages", ignore_outages)
 
 
-def _prepare_keys(
-    function: Callable[..., Any], name: str | None, *, is_async: bool
-) -> Callable[[tuple[Any, ...], dict[str, Any]], str]:
+def _prepare_keys(function: Callable[..., Any], name: str | None, *, is_async: bool) -> "CallKeys":
     from dynamo_client._requests.call_keys import CallKeys
 
     if not callable(function) or iscoroutinefunction(function) != is_async:
@@ -196,4 +197,4 @@ def _prepare_keys(
             f"this client's memoize takes {wanted}, not {function!r:.100}; "
             f"use {other} for the other kind"
         )
-    return CallKeys(function, name).build
+    return CallKeys(function, name)

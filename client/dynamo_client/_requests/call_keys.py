@@ -41,7 +41,9 @@ class CallKeys:
         """Raises InvalidRequest."""
         if not isinstance(name, str | None):
             raise InvalidRequest(f"name must be str, not {type(name).__name__}")
-        self._name = name or _identify(function)
+        self._function = function
+        self._is_anonymous = not name and _is_anonymous(function)
+        self._name = name or (uuid4().hex if self._is_anonymous else _identify(function))
         try:
             self._signature = inspect.signature(function, follow_wrapped=False)
         except ValueError:  # a callable written in C, such as the wrapper of functools.cache
@@ -61,6 +63,13 @@ class CallKeys:
                     raise InvalidRequest(f"cannot memoize by `{name}`: {error}") from None
         return _PREFIX + _hash((self._name, described))
 
+    def build_to_invalidate(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        """Like `build`, but warn if the same function in another process keeps its own result."""
+        if self._is_anonymous:
+            name = getattr(self._function, "__qualname__", type(self._function).__name__)
+            _warn_once(name, "it is a lambda, a closure, a bound method or another object")
+        return self.build(args, kwargs)
+
 
 class _NoIdentity(Exception):
     """Why other processes cannot recognize a function."""
@@ -70,13 +79,17 @@ def _hash(description: object) -> str:
     return sha256(ascii(description).encode()).hexdigest()
 
 
-def _identify(function: Any) -> str:
+def _is_anonymous(function: Any) -> bool:
     """A lambda, a closure or a bound method has no name of its own, so it shares no entries."""
     inner = inspect.unwrap(function)
     if not inspect.isfunction(inner) or inspect.ismethod(function):
-        return uuid4().hex
-    if inner.__name__ == "<lambda>" or ("<locals>" in inner.__qualname__ and inner.__closure__):
-        return uuid4().hex
+        return True
+    is_closure = "<locals>" in inner.__qualname__ and inner.__closure__ is not None
+    return is_closure or inner.__name__ == "<lambda>"
+
+
+def _identify(function: Any) -> str:
+    inner = inspect.unwrap(function)
     try:
         _check_defined_once(inner)
         return _hash(_describe_bound(function))

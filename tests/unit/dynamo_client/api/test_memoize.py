@@ -21,7 +21,7 @@ import pytest
 from drivers.table_operations import enter, settle
 
 from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync, typed
-from dynamo_client._requests.call_keys import CallKeys
+from dynamo_client._requests.call_keys import CallKeys, _warn_once
 from dynamo_node import ThreadedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
@@ -68,7 +68,7 @@ def test_arguments_that_differ_have_different_keys() -> None:
 
 SCRIPT = """
 import functools, time
-from dynamo_client._requests.call_keys import CallKeys
+from dynamo_client._requests.call_keys import CallKeys, _warn_once
 
 def retry(times, errors, sleep=time.sleep):
     def decorate(function):
@@ -273,6 +273,22 @@ async def test_one_result_is_invalidated(
         assert [(await settle(quote(each))).cents for each in "abab"] == [0, 1, 0, 1]
         await settle(quote.invalidate(product="a"))
         assert [(await settle(quote(each))).cents for each in "abab"] == [2, 1, 2, 1]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_an_invalidation_that_misses_other_processes_says_so_once(
+    cluster: ThreadedCluster, client: Any, caplog: Any
+) -> None:
+    _warn_once.cache_clear()
+    async with enter(client(cluster.seeds, timeout_ms=20_000)) as db:
+        cache = db.mapping("results")
+        await settle(memoize(db, cache, lambda product: 1, name="named").invalidate("a"))
+        find = memoize(db, cache, lambda product: 1)
+        await settle(find("a"))
+        assert "name=" not in caplog.text
+        for _ in range(2):
+            await settle(find.invalidate("a"))
+        assert caplog.text.count("name=") == 1
 
 
 @pytest.mark.parametrize("client", CLIENTS)
