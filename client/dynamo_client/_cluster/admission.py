@@ -3,9 +3,9 @@
 The *backlog* is the client's unfinished requests. The rule:
 
 1. A request is refused only if the backlog has grown without a break for 40 % of its timeout, and
-   would by now take the other 60 % to serve.
-2. The client then refuses what finds no free slot, and counts that as further growth.
-3. The overload ends with the first 100 ms in which nothing is refused and the backlog is no higher.
+   at least 400 ms, and would by now take the other 60 % to serve.
+2. The client then refuses the requests that find no free slot.
+3. The overload ends with the first 100 ms in which the backlog does not grow and few are refused.
 
 Invariant: no request of a job is refused if the cluster can serve the whole job within one timeout.
 Distance, a slow disk, a blocked loop and a fixed number of callers all make a backlog, but none
@@ -28,6 +28,9 @@ TICK_MS_MAX: Final = 150.0
 GROWTH_SHARE: Final = 0.4
 """Raising it lets more requests time out at the start of a steep overload; lowering it takes a
 shorter stall of the cluster for one."""
+GROWTH_MS_MIN: Final = 400.0
+FEW_REFUSALS: Final = 0.05
+"""For each success. So few do not prolong an overload while a long job drains."""
 IN_FLIGHT_MS: Final = 150.0
 """A client sends no more requests at once than the nodes answer in this time, plus twice the
 latency. Raising it lets one client delay the others more; lowering it leaves nodes idle."""
@@ -64,7 +67,7 @@ class Admission:
 
     def admits(self, backlog: int, left_ms: float) -> bool:
         """Return whether to accept a request that has `left_ms`. `backlog` includes it."""
-        if self.growth_ms < max(GROWTH_SHARE * left_ms, TICK_MS):
+        if self.growth_ms < max(GROWTH_SHARE * left_ms, GROWTH_MS_MIN):
             return True
         limit = self._compute_limit((1 - GROWTH_SHARE) * left_ms)
         is_retest = self.growth_ms % RETEST_EVERY_MS > RETEST_EVERY_MS - RETEST_MS
@@ -73,7 +76,7 @@ class Admission:
         if backlog <= limit:
             return True
         self.refusals += 1
-        self._tick.has_refused = True
+        self._tick.refusals += 1
         return False
 
     def record(self, backlog: int, count: int, result: object) -> None:
@@ -102,12 +105,13 @@ class Admission:
         self._throughput.record(0, tick.began_ms)  # starts its clock
         self._throughput.record(tick.successes, now_ms)
         is_timing_out = tick.timeouts > tick.successes
-        if peak > self._previous_peak or tick.has_refused or is_timing_out:
-            self.growth_ms += min(now_ms - tick.began_ms, TICK_MS_MAX)
-        else:
+        hides_growth = is_timing_out or tick.refusals > FEW_REFUSALS * tick.successes
+        if peak <= self._previous_peak and not hides_growth:
             self.growth_ms = 0.0
             self.refusals = 0
-        if is_timing_out:  # it may have been a stall that delayed the first requests
+        elif tick.successes or tick.timeouts:  # silence may be a stall, or a longer latency
+            self.growth_ms += min(now_ms - tick.began_ms, TICK_MS_MAX)
+        if is_timing_out:  # a stall may have delayed the first requests
             self._latency_ms = 0.0
         self._longest_gap_ms = max(self._longest_gap_ms, now_ms - self._answered_ms - TICK_MS)
         if tick.successes:
@@ -130,4 +134,4 @@ class _Tick:
         self.peak = 0
         self.successes = 0
         self.timeouts = 0
-        self.has_refused = False
+        self.refusals = 0

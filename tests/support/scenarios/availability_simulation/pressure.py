@@ -94,7 +94,7 @@ class Pressure:
             raise Violation(f"a cart lacks some of its {size} products")
 
     async def overload(self) -> None:
-        """Three times the capacity of one item, then a burst that the idle cluster can serve."""
+        """Twice the capacity of one item, then a burst that the idle cluster can serve."""
         results = Counter[type]()
 
         async def put(number: int) -> None:
@@ -104,7 +104,7 @@ class Pressure:
                 results[type(error)] += 1
 
         self._set_distance(self._nodes, ROUND_MS)
-        await self._offer("put", put, per_step=40, steps=50)
+        await self._offer("put", put, per_step=26, steps=100)
         self._set_distance(self._nodes, 0)
         if not results[Overloaded]:
             raise Violation(f"an overload refused nothing: {results}")

@@ -225,6 +225,33 @@ def test_a_long_job_and_the_ordinary_requests_beside_it_are_all_served() -> None
 
 
 @pytest.mark.slow
+def test_hurried_requests_do_not_make_a_draining_job_an_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(3, 150)
+        for _ in range(2000 * CAPACITY_PER_MS):
+            server.send(timeout_ms=3000)
+        for _ in range(100):
+            server.send(timeout_ms=200)
+            await passing(0.02)
+        return await server.finish()
+
+    assert "OVERLOADED" not in list_outcomes(run_virtually(scenario()))
+
+
+@pytest.mark.slow
+def test_a_stall_within_the_timeout_is_no_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=100, capacity=8)
+        await server.offer(0.2, 500)
+        server.free_ms += 600
+        await server.offer(0.2, 1500)
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("load", [1.2, 2, 4])
 def test_work_that_fits_its_timeout_is_served_however_it_arrives(load: float) -> None:
     async def scenario() -> list[Result]:
