@@ -12,7 +12,7 @@ from simulator.simulated_loop import CLIENT, Simulation
 from dynamo.config import TableConfig, Timing
 from dynamo.ring import partition_of, token_of
 from dynamo.testing.runner.scenario import ScenarioConfig
-from dynamo_client import QuorumNotReached, ReadCache, Unavailable, WritesFailed, connect
+from dynamo_client import QuorumNotReached, ReadCache, Unavailable, WritesFailed, backups, connect
 
 pytestmark = pytest.mark.slow
 
@@ -251,3 +251,19 @@ async def test_nodes_that_have_just_met_wait_for_the_owners_to_dial_them(it):
             drain(it.table.query(KEY, timeout_ms=10_000)),
         )
         assert not any(await asyncio.gather(*reads))
+
+
+def test_a_restore_replaces_no_document_that_it_has_read_only_in_part(tmp_path):
+    @in_outage("page")
+    async def restore(it):
+        await it.table.counter(KEY, w=3).add(1)
+        await backups.snapshot(it.db, tmp_path / "all")
+        with it.hiding(it.owners[:1]):
+            await it.settle()
+            await it.db.table("page", strict=True).counter(KEY).add(10)
+        with it.hiding(it.owners[1:]):
+            await it.settle()
+            with pytest.raises(QuorumNotReached):  # The unseen 10 would be added to the backup's 1.
+                await backups.restore_table(it.db, tmp_path / "all", "page", overwrite=True)
+
+    restore()

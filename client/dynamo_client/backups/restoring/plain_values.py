@@ -123,9 +123,10 @@ async def _write_document(db: Database, name: str, row: Row, now_ms: int) -> Non
     ttl = compute_ttl(max(row.expiries_ms, default=NEVER), now_ms)
     table = db.table(name, RAW)
     root = table.map(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS, ttl=ttl)
-    await table.delete(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
-    entries = _list_entries(row.payloads)
     view = db.view()
+    pr = view.table(name).r  # Increments that a partial read missed would add to the saved ones.
+    await table.delete(row.key, sort_key=row.sort_key, pr=pr, timeout_ms=TRANSFER_TIMEOUT_MS)
+    entries = _list_entries(row.payloads)
     size = view.table(name).value_bytes_max or view.limits.value_bytes_max
     while entries:
         count = _count_fitting(entries, size)
