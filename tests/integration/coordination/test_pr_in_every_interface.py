@@ -101,3 +101,13 @@ async def test_grpc_and_the_command():
         assert "`pr`" in str(await run("query", "session", key.decode(), "--pr", "2"))
         assert (await run("delete", "session", key.decode()))["outcome"] == "applied"
         assert not await db.table("session").get(key)
+
+        cart = find_key(db, "cart", {"n3", "n4"}).decode()
+        for arguments, outcome in (
+            (("delete", "cart", cart), "not found"),
+            (("put", "cart", cart, "tea"), "applied"),
+            (("delete", "cart", cart), "applied"),
+            (("delete", "cart", cart), "not found"),
+        ):
+            report = await run(*arguments)
+            assert (report["outcome"], report["partial"]) == (outcome, True)

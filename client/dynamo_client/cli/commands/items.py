@@ -196,10 +196,13 @@ async def _put(
         return result._replace(notes=result.notes or notes)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
+    is_partial = False
     if context is None and not blind:
-        context = (await table.get(target.key, sort_key=target.sort_key)).context
+        item = await table.get(target.key, sort_key=target.sort_key)
+        context = item.context
+        is_partial = item.partial
     after = await table.put(target.key, value, context, sort_key=target.sort_key, w=w, ttl=ttl)
-    return _applied(target, after)._replace(notes=notes)
+    return note_partial(_applied(target, after)._replace(notes=notes), is_partial=is_partial)
 
 
 @app.command(cls=NumericArgumentsCommand)
@@ -306,17 +309,20 @@ async def _delete(
         return await strong.delete(db, target, if_version)
     _reject_if_version(target, if_version)
     table = db.table(target.table, lenient_codec(db, target.table), strict=target.strict)
-    rule = db.view().table(target.table).conflict_rule
+    config = db.view().table(target.table)
+    rule = config.conflict_rule
     # Without a context, a delete removes only a last-write-wins value.
     if blind and rule != "lww":
         raise InvalidRequest(f"a blind delete removes nothing from a {rule} table; omit --blind")
+    is_partial = False
     if context is None and not blind:
+        if rule != "lww" and not target.strict and (config.pr if pr is None else pr) == 0:
+            pr = 1  # It removes only what it has read.
         item = await table.get(target.key, sort_key=target.sort_key, pr=pr)
         context = item.context
-        if item.partial:  # The item may exist unseen.
-            after = await table.delete(target.key, sort_key=target.sort_key, w=w, pr=pr)
-            return note_partial(_applied(target, after), is_partial=True)
-        if not item.found:
+        is_partial = item.partial
+        # Under `lww`, a tombstone also beats a value that a partial read has missed.
+        if not (item.found or (is_partial and rule == "lww")):
             if rule == "crdt" and covers_values(context):  # end an emptied document's expiry
                 await table.delete(target.key, context, sort_key=target.sort_key, w=w)
             report = {
@@ -324,9 +330,9 @@ async def _delete(
                 "outcome": "not found",
                 "context": format_context(context),
             }
-            return not_found(target, report)
+            return note_partial(not_found(target, report), is_partial=is_partial)
     after = await table.delete(target.key, context or b"", sort_key=target.sort_key, w=w, pr=pr)
-    return _applied(target, after)
+    return note_partial(_applied(target, after), is_partial=is_partial)
 
 
 @app.command()
