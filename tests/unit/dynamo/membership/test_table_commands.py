@@ -8,7 +8,7 @@ from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import Topology, initial_topology
 from dynamo.messages.admin.codec import parse_command
-from dynamo.model.schema import founding_schema
+from dynamo.model.schema import founding_schema, revert_table
 from dynamo.model.types import NodeId
 from dynamo.ring.ring import Member, Ring
 from dynamo.transactions.storage.layout import name_items
@@ -65,6 +65,16 @@ def test_a_table_has_a_pr_only_once_the_upgrade_is_finalized(protocol, default) 
     assert create({"pr": None}).pr is None
     with pytest.raises(InvalidRequest, match="sloppy quorums" if default else "upgrade finalize"):
         create({"pr": 0, "sloppy": False})
+
+
+@pytest.mark.parametrize(
+    ("change", "pr"), [({"r": 1}, 2), ({"sloppy": False}, 2), ({"r": 1, "pr": 0}, 0)]
+)
+def test_a_cancelled_alteration_restores_the_pr_that_followed_it(change, pr) -> None:
+    created = apply_command(build_topology(), "create", "text", {"pr": 2})
+    schema = apply_command(created, "alter", "text", change).schema
+    table = revert_table(schema.table("text"), *schema.before)
+    assert (table.r, table.sloppy, table.pr) == (2, True, pr)
 
 
 @pytest.mark.parametrize("name", ["orders", "o" * 60])
