@@ -221,6 +221,15 @@ async def test_a_touch_at_one_owner_is_on_w_disks_and_keeps_the_value_alive(it):
 
 
 @in_outage("session")
+async def test_a_touch_does_not_wait_for_a_silent_fallback_node(it):
+    await it.table.put(KEY, "signed in", w=3, ttl="1h")
+    with it.hiding(it.owners[1:]):
+        await it.settle()
+        it.cluster.network.route(it.others[0], it.owners[0]).delay_ms = 1500
+        assert await it.table.touch(KEY, ttl="2h", timeout_ms=250)
+
+
+@in_outage("session")
 async def test_a_touch_does_not_undo_the_delete_that_it_missed(it):
     await it.table.put(KEY, "signed in", w=3, ttl="1m")
     with it.hiding(it.owners[:1]):
