@@ -21,6 +21,7 @@ from simulator.older_protocols import Releases
 from simulator.simulated_loop import Simulation
 from simulator.simulated_regions import STOCK, RegionSimulation
 
+from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_RESPONSE, STRONG_TOUCH, StrongTouch
 from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.hlc import LOGICAL_BITS
@@ -63,7 +64,7 @@ def network(monkeypatch):
 
 
 def is_confirmation(message):
-    return message[0] in (TOUCH, GET_AND_TOUCH) and message[-1]
+    return message[0] in (TOUCH, GET_AND_TOUCH) and parse(message).confirmed
 
 
 def set_touches_back(patch, db):
