@@ -29,6 +29,9 @@ class Nodes:
     def pick_any(self, excluded=()):
         return next((self.peer(node) for node in self.states if node not in excluded), None)
 
+    def explain_no_node(self):
+        return Failure(Code.NOT_SERVING, "no node is reachable")
+
     async def pick_fit(self, pick=None):
         return (pick or self.pick_any)([])
 

@@ -9,6 +9,7 @@ from fakes.cluster_thread import cluster_thread
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.query import QUERY
+from dynamo.model.pr import PR_AS_R
 from dynamo.replica.range_reader import RANGE_ITEMS_MAX
 from dynamo_client import (
     RAW,
@@ -145,7 +146,7 @@ async def test_a_session_asks_for_what_shows_its_writes(db: Database, cluster: F
     await table.put("alice", 1, sort_key="a")
     assert await days(table.query("alice", r=1)) == ["a"]
     (asked,) = [each for node in cluster.nodes.values() for each in node.requests(QUERY)]
-    assert asked[-1] == 2, "N-W+1 of 3"
+    assert asked[-2:] == (2, PR_AS_R), "N-W+1 of 3"
 
 
 @pytest.mark.parametrize(
