@@ -1,8 +1,9 @@
 """A node's own host, zone and weight, and which of them a commit has overridden.
 
 A node reads its settings when it starts, and a commit changes the ring at any time. If they differ,
-the newer one is what the operator wants. So when a commit changes a setting in the ring, the node
-stores its own value as *overridden*, until it starts with another value.
+the newer one is what the operator wants. So when a commit has changed a setting in the ring, the
+node stores its own value as *overridden*, until it starts with another value. A change in progress
+overrides a setting too, but nothing is stored, because it may be cancelled.
 """
 
 from contextlib import suppress
@@ -16,7 +17,7 @@ from dynamo.messages.admin.commands import ListedNode
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
 from dynamo.ports import RecordStore
-from dynamo.ring.ring import Member
+from dynamo.ring.ring import Member, Ring
 
 META_NAME = "overridden settings"
 FIELDS = ("host", "zone", "weight")
@@ -34,25 +35,32 @@ class OwnSettings:
     def configure(self, configured: ListedNode) -> None:
         """Set the values with which this process was started, including its command line's."""
         self.configured = configured
-        current = self.list_overridden()
-        self._save({name: self._overridden[name] for name in current})
+        self._save({name: self._overridden[name] for name in self._list_stored()})
 
-    def list_overridden(self) -> tuple[str, ...]:
-        """Return the names of the settings that are older than their values in the ring."""
-        own = self.configured.node
-        return tuple(name for name in FIELDS if self._overridden.get(name) == getattr(own, name))
+    def list_overridden(self, topology: Topology) -> tuple[str, ...]:
+        """Return the names of the settings that are older than their values in the newest ring."""
+        changing = self._list_changed(topology.ring, topology.rings.both[-1], topology)
+        stored = self._list_stored()
+        return tuple(name for name in FIELDS if name in stored or name in changing)
 
     def follow(self, before: Topology, after: Topology) -> None:
-        """Note the settings that the commits between two epochs have changed."""
+        """Note the settings that the completed commits between two epochs have changed."""
         own = self.configured.node
-        name = node_of(NodeId(own.name))
-        if (new := _find_member(after, name)) is None:
-            return
-        old = _find_member(before, name)
-        if old is None or after.since(name) > before.epoch:
-            old = _assume_member(new, after)
-        changed = [field for field in FIELDS if getattr(old, field) != getattr(new, field)]
+        has_joined = after.since(node_of(NodeId(own.name))) > before.epoch
+        changed = self._list_changed(None if has_joined else before.ring, after.ring, after)
         self._save(self._overridden | {field: getattr(own, field) for field in changed})
+
+    def _list_stored(self) -> list[str]:
+        own = self.configured.node
+        return [name for name in FIELDS if self._overridden.get(name) == getattr(own, name)]
+
+    def _list_changed(self, before: Ring | None, after: Ring, topology: Topology) -> list[str]:
+        name = node_of(NodeId(self.configured.node.name))
+        new = _find_member(after, name)
+        if new is None:
+            return []
+        old = _find_member(before, name) or _assume_member(new, topology)
+        return [field for field in FIELDS if getattr(old, field) != getattr(new, field)]
 
     def _save(self, overridden: dict[str, str | float]) -> None:
         if overridden != self._overridden:
@@ -70,9 +78,7 @@ def _assume_member(joined: Member, topology: Topology) -> Member:
     return joined._replace(weight=1.0) if is_shared else Member(joined.node, joined.node, "", 1.0)
 
 
-def _find_member(topology: Topology, name: NodeId) -> Member | None:
-    """Return a node's entry in the newest ring that has one."""
-    for ring in reversed(topology.rings.both):
-        if name in ring.names:
-            return list_nodes(ring)[name].member
-    return None
+def _find_member(ring: Ring | None, name: NodeId) -> Member | None:
+    if ring is None or name not in ring.names:
+        return None
+    return list_nodes(ring)[name].member

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from dynamo.config import digest_cluster_id
+from dynamo.kernel.node_core import NodeCore
 from dynamo.membership.former_members import load_former_members
-from dynamo.membership.own_settings import OwnSettings
 from dynamo.messages.diagnostics import DiagnosticsRequest
 from dynamo.model.workers import node_of
 from dynamo.toolkit.health.reports import Diagnostics, HostFacts, RingSettings, UpkeepStatus
@@ -32,10 +32,11 @@ def _identify_machine() -> str:
         return ""
 
 
-def describe_settings(settings: OwnSettings) -> RingSettings:
+def describe_settings(core: NodeCore) -> RingSettings:
     """Return what a node reports of its own settings."""
-    own, _, workers = settings.configured
-    return RingSettings(own.host, own.zone, own.weight, workers, settings.list_overridden())
+    own, _, workers = core.own_settings.configured
+    overridden = core.own_settings.list_overridden(core.topology)
+    return RingSettings(own.host, own.zone, own.weight, workers, overridden)
 
 
 class DiagnosticsSource:
@@ -98,7 +99,7 @@ class DiagnosticsSource:
             certificate_expiry_s=node.tls.credentials.expiry if node.tls else {},
             tls_reload_failed=bool(node.tls and node.tls.reload_error),
             limits=vars(node.config.limits),
-            ring_settings=describe_settings(node.core.own_settings),
+            ring_settings=describe_settings(node.core),
             cluster_id_digest=digest_cluster_id(node.config.id),
             inactive_fast_paths=tuple(sorted(node.inactive_fast_paths)),
             start_settings=node.start_settings,

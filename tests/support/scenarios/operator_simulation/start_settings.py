@@ -37,5 +37,5 @@ def report_start_settings(cluster: Cluster, patch) -> None:
 
 
 def _describe(core) -> dict:
-    host = HostFacts(hints_limit_bytes=1 << 30, ring_settings=describe_settings(core.own_settings))
+    host = HostFacts(hints_limit_bytes=1 << 30, ring_settings=describe_settings(core))
     return msgspec.to_builtins(Diagnostics(host))
