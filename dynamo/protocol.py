@@ -120,6 +120,7 @@ V_PARTIAL_READS: Final = 18  # both: tables and reads have a PR, and queries rea
 V_CHANGE_OUTLIVES_EVICTION: Final = 18  # cluster: a ring change can continue after an eviction
 V_DISK_LOSS_REPORTS: Final = 18  # link: during a change, a member says that it has no vote
 V_KEPT_LEAVERS: Final = 18  # link: `join` and `replace` can name a leaving member
+V_HINT_HANDOVER: Final = 18  # link: a leaving member's hints may exceed the size limit
 V_PUT_RECEIPTS: Final = 18  # cluster: a strong put leaves a receipt in its slot
 
 

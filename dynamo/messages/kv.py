@@ -289,6 +289,8 @@ class HintPut(NamedTuple):
 
 
 HINT_PUT = declare(HintPut, 60, check=check_hint_put, epoch_check=True)
+HINT_HANDOVER = declare(HintPut, 661, check=check_hint_put, epoch_check=True)
+"""A copy of a leaving member's hint. It is stored even beyond `hints_bytes_max`."""
 
 
 class PutResponse(NamedTuple):

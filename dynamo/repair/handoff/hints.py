@@ -20,6 +20,7 @@ from dynamo.errors import CorruptData
 from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.kv import (
     DIGEST_ONLY,
+    HINT_HANDOVER,
     REPLICA_DIGEST,
     REPLICA_RECORD,
     REPLICA_REFUSED,
@@ -141,7 +142,7 @@ class HintStore:
 
     def keep(self, source: Source, message: HintPut, now_ms: float) -> list[Effect]:
         """Store a coordinator's hint, to be acknowledged when it is durable."""
-        _, id, key, record, base, owner = message
+        kind, id, key, record, base, owner = message
         if not has_valid_digest(record):
             return [Disconnect(source, "record digest mismatch")]
         if table_of_key(key) not in self._tables or owner not in self._members:
@@ -152,9 +153,9 @@ class HintStore:
             cause = self._store.refusal()
             if cause is not None and (cause != DISK_FULL or not _is_delete(record)):
                 return self._refuse(source, id, cause)
-            is_stored = self.take(
-                Hint(owner, key, record), base, Ack(source, id, None, True, now_ms)
-            )
+            hint = Hint(owner, key, record)
+            ack = Ack(source, id, None, True, now_ms)
+            is_stored = self.take(hint, base, ack, bounded=kind != HINT_HANDOVER)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
         return [] if is_stored else self._refuse(source, id, HINTS_FULL)

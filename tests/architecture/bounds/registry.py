@@ -695,8 +695,8 @@ STORE: tuple[Bound, ...] = (
         "stored hints",
         (f"{_NODE}.hints_bytes_max",),
         "the hint is rejected and the coordinator tries the next fallback node; a write that W "
-        "nodes accepted still succeeds. Hints readdressed to the N current owners after a ring "
-        "change may exceed the bound",
+        "nodes accepted still succeeds. Hints that a ring change readdresses or hands over "
+        "may exceed the bound",
         "dynamo_hints_bytes",
         "unit/dynamo/repair/test_hints.py::test_size_limit_refuses_hints",
     ),

@@ -6,6 +6,7 @@ from clusters.membership_cluster import MembershipCluster, address_of
 from dynamo.membership.reconfiguration.change import LEAVER_TIMEOUT_MS
 from dynamo.messages.kv import PUT_RESPONSE
 from dynamo.model.types import NodeId
+from dynamo.protocol import PROTOCOL_17
 
 KEY = b"alice"
 
@@ -49,11 +50,14 @@ class HintedCluster:
 
 
 @pytest.mark.slow
-def test_leaver_copies_its_hints_for_a_dead_owner_to_w_nodes_that_stay() -> None:
+@pytest.mark.parametrize("is_full", [False, True])
+def test_leaver_copies_its_hints_for_a_dead_owner_to_w_nodes_that_stay(is_full: bool) -> None:
     world = HintedCluster(is_unrelated=True)
     holder, other = world.fallbacks
     assert world.list_holders() == [holder]
     world.request_leave(holder)
+    for core in world.cluster.cores.values() if is_full else ():
+        core.kernel.hints._bytes_max = 0
     world.cluster.pass_ms(5000)
     assert world.epoch == 3, "the leave did not finish"
     assert world.hints(holder) == 1, "a survey of the joint epoch's members could miss it"
@@ -71,10 +75,12 @@ def test_leaver_copies_its_hints_for_a_dead_owner_to_w_nodes_that_stay() -> None
 def test_leave_waits_while_too_few_nodes_can_take_the_hints(
     monkeypatch: pytest.MonkeyPatch, remedy: str
 ) -> None:
+    """Two members run an older release, which keeps to its limit."""
     world = HintedCluster(is_unrelated=True)
     holder, other = world.fallbacks
     world.request_leave(holder)
     for name in world.owners[:2]:
+        world.cluster.cores[holder].kernel.state.versions.links[name] = PROTOCOL_17
         monkeypatch.setattr(world.cluster.cores[name].kernel.hints, "_bytes_max", 0)
     world.cluster.pass_ms(5000)
     assert world.epoch == 2, "the leave finished too early"

@@ -73,6 +73,7 @@ SAMPLES: list[Any] = [
     m.RegisterScan(m.REGISTER_SCAN, 8, 65535, b"", (1, 9)),
     m.ReplicaScan(m.REPLICA_SCAN, 8, 65535, b""),  # type: ignore[arg-type]
     m.HintPut(m.HINT_PUT, 8, KEY, b"record", b"", "n2"),  # type: ignore[arg-type]
+    m.HintPut(m.HINT_HANDOVER, 8, KEY, b"record", b"", "n2"),  # type: ignore[arg-type]
     m.PutResponse(m.PUT_RESPONSE, 9, b"c", 5),  # type: ignore[arg-type]
     m.GetResponse(m.PARTIAL_GET_RESPONSE, 10, (b"a",), b"c", 5),  # type: ignore[arg-type]
     m.GetResponse(m.GET_RESPONSE, 10, (b"a", b"b"), b"c", 5),  # type: ignore[arg-type]
