@@ -8,6 +8,7 @@ from dynamo_protos.shop import common_pb2 as _common_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -19,6 +20,30 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _CartDisplay:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _CartDisplayEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CartDisplay.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    CART_DISPLAY_WHOLE: _CartDisplay.ValueType  # 0
+    """Shows it to the customer."""
+    CART_DISPLAY_PART: _CartDisplay.ValueType  # 1
+    """Shows it without the lines of another cart that will be merged with it."""
+    CART_DISPLAY_NONE: _CartDisplay.ValueType  # 2
+    """Does not show its lines."""
+
+class CartDisplay(_CartDisplay, metaclass=_CartDisplayEnumTypeWrapper):
+    """What the caller does with the returned cart. The cart remembers that it was shown incomplete."""
+
+CART_DISPLAY_WHOLE: CartDisplay.ValueType  # 0
+"""Shows it to the customer."""
+CART_DISPLAY_PART: CartDisplay.ValueType  # 1
+"""Shows it without the lines of another cart that will be merged with it."""
+CART_DISPLAY_NONE: CartDisplay.ValueType  # 2
+"""Does not show its lines."""
+Global___CartDisplay: _TypeAlias = CartDisplay  # noqa: Y015
+
 @_typing.final
 class GetCartRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
@@ -27,6 +52,7 @@ class GetCartRequest(_message.Message):
     REQUIRE_QUORUM_FIELD_NUMBER: _builtins.int
     ALLOW_MISSING_REPLICA_FIELD_NUMBER: _builtins.int
     REQUIRE_REPLICA_FIELD_NUMBER: _builtins.int
+    DISPLAY_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     """Chosen by the caller."""
     require_quorum: _builtins.bool
@@ -37,6 +63,7 @@ class GetCartRequest(_message.Message):
     """
     require_replica: _builtins.bool
     """Fail if no replica of the cart is reachable, instead of returning it as empty and incomplete."""
+    display: Global___CartDisplay.ValueType
     def __init__(
         self,
         *,
@@ -44,10 +71,11 @@ class GetCartRequest(_message.Message):
         require_quorum: _builtins.bool = ...,
         allow_missing_replica: _builtins.bool = ...,
         require_replica: _builtins.bool = ...,
+        display: Global___CartDisplay.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "require_quorum", b"require_quorum", "require_replica", b"require_replica"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "display", b"display", "require_quorum", b"require_quorum", "require_replica", b"require_replica"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -88,6 +116,7 @@ class AddItemRequest(_message.Message):
     PRODUCT_ID_FIELD_NUMBER: _builtins.int
     QUANTITY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DISPLAY_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     product_id: _builtins.str
     quantity: _builtins.int
@@ -96,6 +125,7 @@ class AddItemRequest(_message.Message):
     """Identifies this change. Retries are deduplicated for at least 24 hours.
     MergeCarts treats the id "merge-as:X" as the target cart's request X.
     """
+    display: Global___CartDisplay.ValueType
     def __init__(
         self,
         *,
@@ -103,10 +133,11 @@ class AddItemRequest(_message.Message):
         product_id: _builtins.str = ...,
         quantity: _builtins.int = ...,
         request_id: _builtins.str = ...,
+        display: Global___CartDisplay.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -149,12 +180,14 @@ class SetQuantityRequest(_message.Message):
     PRODUCT_ID_FIELD_NUMBER: _builtins.int
     QUANTITY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DISPLAY_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     product_id: _builtins.str
     quantity: _builtins.int
     """1 to 10,000. Use RemoveItem for zero."""
     request_id: _builtins.str
     """As in AddItemRequest."""
+    display: Global___CartDisplay.ValueType
     def __init__(
         self,
         *,
@@ -162,10 +195,11 @@ class SetQuantityRequest(_message.Message):
         product_id: _builtins.str = ...,
         quantity: _builtins.int = ...,
         request_id: _builtins.str = ...,
+        display: Global___CartDisplay.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -178,20 +212,23 @@ class RemoveItemRequest(_message.Message):
     CART_ID_FIELD_NUMBER: _builtins.int
     PRODUCT_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DISPLAY_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     product_id: _builtins.str
     request_id: _builtins.str
     """As in AddItemRequest. A retry does not remove later additions."""
+    display: Global___CartDisplay.ValueType
     def __init__(
         self,
         *,
         cart_id: _builtins.str = ...,
         product_id: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        display: Global___CartDisplay.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "product_id", b"product_id", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -237,6 +274,7 @@ class MergeCartsRequest(_message.Message):
     OMIT_LINES_FIELD_NUMBER: _builtins.int
     REQUIRE_ALL_REPLICAS_FIELD_NUMBER: _builtins.int
     UNTIL_MS_FIELD_NUMBER: _builtins.int
+    DISPLAY_FIELD_NUMBER: _builtins.int
     source_cart_id: _builtins.str
     """The guest cart, which is emptied."""
     cart_id: _builtins.str
@@ -247,6 +285,8 @@ class MergeCartsRequest(_message.Message):
     """Fail unless every replica of the source responds promptly, so that no line stays behind."""
     until_ms: _builtins.int
     """If set, ignores the source's changes after this Unix time."""
+    display: Global___CartDisplay.ValueType
+    """With omit_lines, nothing is shown."""
     def __init__(
         self,
         *,
@@ -255,10 +295,11 @@ class MergeCartsRequest(_message.Message):
         omit_lines: _builtins.bool = ...,
         require_all_replicas: _builtins.bool = ...,
         until_ms: _builtins.int = ...,
+        display: Global___CartDisplay.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "omit_lines", b"omit_lines", "require_all_replicas", b"require_all_replicas", "source_cart_id", b"source_cart_id", "until_ms", b"until_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "omit_lines", b"omit_lines", "require_all_replicas", b"require_all_replicas", "source_cart_id", b"source_cart_id", "until_ms", b"until_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -307,11 +348,14 @@ class Cart(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     CONTEXT_FIELD_NUMBER: _builtins.int
     MAY_BE_INCOMPLETE_FIELD_NUMBER: _builtins.int
+    HAS_UNSHOWN_LINES_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     context: _builtins.bytes
     """Opaque identifier of this content, for ClearObserved."""
     may_be_incomplete: _builtins.bool
-    """Too few of the cart's owners answered, so it may lack changes. It has them once they are back."""
+    """Too few nodes answered, so the cart may lack changes. It has them once the nodes are back."""
+    has_unshown_lines: _builtins.bool
+    """The customer last saw an incomplete cart with other lines, so a purchase needs a quote."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
         """One line per product, sorted by product id."""
@@ -323,10 +367,11 @@ class Cart(_message.Message):
         lines: _abc.Iterable[_common_pb2.Line] | None = ...,
         context: _builtins.bytes = ...,
         may_be_incomplete: _builtins.bool = ...,
+        has_unshown_lines: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "lines", b"lines", "may_be_incomplete", b"may_be_incomplete"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "has_unshown_lines", b"has_unshown_lines", "lines", b"lines", "may_be_incomplete", b"may_be_incomplete"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

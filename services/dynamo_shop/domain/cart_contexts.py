@@ -3,6 +3,7 @@
 The cart service clears these changes; checkout compares them to detect duplicate purchases.
 """
 
+import hashlib
 from collections.abc import Iterable
 
 from dynamo_client import MSGPACK
@@ -16,6 +17,12 @@ _NAME_CHARS = 2 * ID_CHARS_MAX + 1
 def encode_context(names: Iterable[str]) -> bytes:
     """Encode change ids. The result does not depend on their order."""
     return MSGPACK.encode(sorted(names))
+
+
+def hash_lines(lines: Iterable[tuple[str, int]]) -> str:
+    """Identify what a cart shows: its (product id, quantity) pairs."""
+    pairs = [(product_id, quantity) for product_id, quantity in lines]
+    return hashlib.sha256(ascii(pairs).encode()).hexdigest()[:32]
 
 
 def decode_context(context: bytes) -> set[str]:

@@ -40,6 +40,14 @@ class FailedPrecondition(ShopError):
         self.reason = reason
 
 
+class UnshownLines(FailedPrecondition):
+    """A purchase without a quote would buy other lines than an incomplete cart has shown."""
+
+    def __init__(self) -> None:
+        message = "the cart differs from the incomplete one that you saw; read it again"
+        super().__init__("PRICE_CHANGED", message)
+
+
 class CallerDenied(ShopError):
     """In a secured shop, the caller's certificate does not allow this RPC."""
 

@@ -10,7 +10,7 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dynamo_protos.shop.cart_pb2 import GetCartRequest
+from dynamo_protos.shop.cart_pb2 import CART_DISPLAY_NONE, GetCartRequest
 from dynamo_protos.shop.cart_pb2_grpc import CartServiceStub
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.errors import HttpError
@@ -55,8 +55,9 @@ class HealthPage:
     async def _reads_cart(self) -> bool:
         """Without a quorum no service reports SERVING, but one node is enough to shop."""
         carts = self._peers.stub("cart", CartServiceStub)
+        request = GetCartRequest(cart_id="health-probe", display=CART_DISPLAY_NONE)
         try:
-            await call_peer(carts.GetCart, GetCartRequest(cart_id="health-probe"), PROBE_TIMEOUT_MS)
+            await call_peer(carts.GetCart, request, PROBE_TIMEOUT_MS)
         except PeerFailed:
             return False
         return True

@@ -170,6 +170,7 @@ class Visit:
         self._access_token = ""
         """As the caller sent it."""
         self._has_merged = False
+        self._has_unmerged_cart = False
         self._user: user_pb2.User | None = None
         self.session_id = ""
         """From a genuine access token, even if its session could not be checked."""
@@ -217,13 +218,15 @@ class Visit:
         retired = [_name_guest(secret) for _, secret in self.cookies.list_retired()]
         return [self._other_cart_id, *retired]
 
-    async def merge_carts(self, omit_lines: bool = True) -> cart_pb2.Cart | None:
+    async def merge_carts(
+        self, omit_lines: bool = True, *, is_shown: bool = False
+    ) -> cart_pb2.Cart | None:
         """Move a logged-in caller's other carts into `cart_id`, once. Return any result."""
         if not self.user_id or self._has_merged:
             return None
         self._has_merged = True
         await self._merge_retired(self.cart_id, require_all=False)
-        return await self._merge(self._other_cart_id, self.cart_id, omit_lines)
+        return await self._merge(self._other_cart_id, self.cart_id, omit_lines, is_shown=is_shown)
 
     async def drain_other_carts(self) -> bool:
         """Merge a logged-in caller's other carts from all replicas; return whether that worked."""
@@ -251,10 +254,17 @@ class Visit:
         ]
         return None not in await asyncio.gather(*merges)
 
-    async def read_cart(self) -> cart_pb2.Cart:
-        """Raises PeerFailed."""
-        merged = await self.merge_carts(omit_lines=False)
-        return merged or await self.call("cart.GetCart", cart_id=self.cart_id)
+    @property
+    def cart_display(self) -> cart_pb2.CartDisplay.ValueType:
+        """Whether the cart `cart_id` has all of the caller's lines."""
+        is_part = self.login_failure or self._has_unmerged_cart
+        return cart_pb2.CART_DISPLAY_PART if is_part else cart_pb2.CART_DISPLAY_WHOLE
+
+    async def read_cart(self, *, is_shown: bool = False) -> cart_pb2.Cart:
+        """`is_shown` says that the caller gets its lines. Raises PeerFailed."""
+        merged = await self.merge_carts(omit_lines=False, is_shown=is_shown)
+        display = self.cart_display if is_shown else cart_pb2.CART_DISPLAY_NONE
+        return merged or await self.call("cart.GetCart", cart_id=self.cart_id, display=display)
 
     async def _merge(
         self,
@@ -263,6 +273,7 @@ class Visit:
         omit_lines: bool = True,
         require_all: bool = False,
         until_ms: int = 0,
+        is_shown: bool = False,
     ) -> cart_pb2.Cart | None:
         with suppress(PeerFailed, TimeoutError):  # the next use of the cart tries again
             async with asyncio.timeout(SHOPPING_WAIT_S):
@@ -273,8 +284,11 @@ class Visit:
                     omit_lines=omit_lines,
                     require_all_replicas=require_all,
                     until_ms=until_ms,
+                    display=self.cart_display if is_shown else cart_pb2.CART_DISPLAY_NONE,
                 )
                 return cart
+        if not require_all:
+            self._has_unmerged_cart = True
         return None
 
     def derive_request_id(self, required: bool) -> str:

@@ -152,6 +152,7 @@ def test_pages_do_not_wait_for_the_missing_nodes(tmp_path, fault):
                 assert "Mug" in (await Shopper(restarted).add_to_cart("mug")).text
         await simulation.passing(20_000)
         assert await read_cart(ann.client) == {"hat": 1, "mug": 1}
+        assert await read_cart(api) == {"mug": 2}
         order = await shop.call("order.GetOrder", order_id=await api.buy("mug"))
         assert [line.quantity for line in order.lines] == [3]
 
@@ -493,6 +494,29 @@ def test_two_of_five_nodes_take_every_addition_and_no_unseen_line_is_bought(tmp_
         assert (await ownerless.ok("POST", "/api/checkout", "k", **order))["state"] == "confirmed"
 
     run_two_shops(tmp_path, scenario, nodes=5)
+
+
+@pytest.mark.parametrize("view", ["addition", "read"])
+def test_bearer_token_does_not_buy_the_account_cart_that_a_guest_cart_hid(tmp_path, view):
+    async def scenario(simulation, shop, other):
+        api = await shop.sign_up("ann")
+        card = await api.ok("POST", "/api/me/cards", **CARD)
+        order = {"address": ADDRESS, "card_token": card["card_token"]}
+        await api.ok("POST", "/api/cart/items", product_id="hat", quantity=1)
+        async with one_node_left(simulation):
+            await simulation.passing(12_000)
+            if view == "addition":
+                await api.ok("POST", "/api/cart/items", product_id="mug", quantity=1)
+            else:
+                assert await read_cart(api) == {}
+        await simulation.passing(20_000)
+        api.cookies.clear()
+        refusal = await api.post("/api/checkout", json=order, headers={"idempotency-key": "k"})
+        assert refusal.json()["error"]["reason"] == "PRICE_CHANGED"
+        assert "hat" in await read_cart(api)
+        assert (await api.ok("POST", "/api/checkout", "k", **order))["state"] == "confirmed"
+
+    run_two_shops(tmp_path, scenario)
 
 
 def test_other_tables_need_r_owners_although_their_pr_is_1(tmp_path):

@@ -1,20 +1,18 @@
 """The caller's cart. A guest's is identified by a cookie and merged into the user's after login."""
 
 import asyncio
-import hashlib
 from functools import partial
 
-from google.protobuf.message import Message
-
 from dynamo_protos.shop import cart_pb2
-from dynamo_shop.domain.errors import PeerFailed
+from dynamo_shop.domain.cart_contexts import hash_lines
+from dynamo_shop.domain.errors import PeerFailed, UnshownLines
 from dynamo_shop.gateway.cookies import GUEST, SHOWN_CART
-from dynamo_shop.gateway.errors import HttpError, invalid
+from dynamo_shop.gateway.errors import invalid, translate_error
 from dynamo_shop.gateway.route import ADDITION_ID, CART_ID, REQUEST_ID, Route
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.runtime.failures import after_first_write
 
-_CartRoute = partial(Route, hide=("cart_id", "context"), lane="checkout")
+_CartRoute = partial(Route, hide=("cart_id", "context", "has_unshown_lines"), lane="checkout")
 _CHANGE = {"cart_id": CART_ID, "request_id": REQUEST_ID}
 
 
@@ -28,12 +26,20 @@ async def require_product(visit: Visit, product_id: str) -> None:
 
 
 async def require_shown_lines(visit: Visit) -> None:
-    """Raise HttpError if the caller last saw an incomplete cart, and the whole one differs."""
+    """Raise HttpError if the caller last saw an incomplete cart, and the whole one differs.
+
+    Checkout checks this too, by a mark in the cart. Unlike the cookie, that mark can still be on
+    the nodes that showed the incomplete cart.
+    """
     if shown := visit.cookies.get(SHOWN_CART):
-        cart = await visit.call("cart.GetCart", cart_id=visit.cart_id, require_quorum=True)
+        cart = await visit.call(
+            "cart.GetCart",
+            cart_id=visit.cart_id,
+            require_quorum=True,
+            display=cart_pb2.CART_DISPLAY_NONE,
+        )
         if cart.lines and _hash_lines(cart) != shown:  # a retry finds the cart empty
-            message = "the cart differs from the incomplete one that you saw; read it again"
-            raise HttpError(409, "PRICE_CHANGED", message)
+            raise translate_error(UnshownLines())
         visit.cookies.set(SHOWN_CART, "")
 
 
@@ -43,12 +49,11 @@ def _remember_shown(visit: Visit, cart: cart_pb2.Cart) -> cart_pb2.Cart:
 
 
 def _hash_lines(cart: cart_pb2.Cart) -> str:
-    lines = [(line.product_id, line.quantity) for line in cart.lines]
-    return hashlib.sha256(ascii(lines).encode()).hexdigest()[:32]
+    return hash_lines((line.product_id, line.quantity) for line in cart.lines)
 
 
 async def _get_cart(visit: Visit, request: cart_pb2.GetCartRequest) -> cart_pb2.Cart:
-    return _remember_shown(visit, await visit.read_cart())
+    return _remember_shown(visit, await visit.read_cart(is_shown=True))
 
 
 async def _add_item(visit: Visit, request: cart_pb2.AddItemRequest) -> cart_pb2.Cart:
@@ -78,14 +83,23 @@ async def _replace_line(
     cart = await _change(visit, rpc, request)
     if not has_one_cart:
         remove = partial(
-            visit.call, "cart.RemoveItem", product_id=id, request_id=request.request_id
+            visit.call,
+            "cart.RemoveItem",
+            product_id=id,
+            request_id=request.request_id,
+            display=cart_pb2.CART_DISPLAY_NONE,
         )
         with after_first_write():
             await asyncio.gather(*(remove(cart_id=other) for other in visit.list_other_carts()))
     return cart
 
 
-async def _change(visit: Visit, rpc: str, request: Message) -> cart_pb2.Cart:
+async def _change(
+    visit: Visit,
+    rpc: str,
+    request: cart_pb2.AddItemRequest | cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest,
+) -> cart_pb2.Cart:
+    request.display = visit.cart_display
     if visit.cookies.get(GUEST):
         visit.cookies.renew(GUEST)  # as the change renews the cart
     return _remember_shown(visit, await visit.call(rpc, request))

@@ -23,7 +23,6 @@ from dynamo_shop.domain.errors import ShopError
 from dynamo_shop.domain.sample_rates import SAMPLE_CURRENCY
 from dynamo_shop.domain.settings import OPTIONAL_TIMEOUT_MS
 from dynamo_shop.gateway.cookies import GUEST
-from dynamo_shop.gateway.routes.cart import GET_CART
 from dynamo_shop.gateway.storefront.branding import Branding
 from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.rendering import load_templates
@@ -209,7 +208,8 @@ class View:
         """Also gives a new guest a cookie, so that later concurrent requests share one cart."""
         is_known = self.visit.user_id or self.visit.cookies.get(GUEST)
         if self.visit.visitor_id and is_known:
-            self.cart_units = sum(line.quantity for line in (await self.run(GET_CART)).lines)
+            cart = await self.visit.read_cart()
+            self.cart_units = sum(line.quantity for line in cart.lines)
 
 
 def choose_local_url(url: str, default: str = "/") -> str:

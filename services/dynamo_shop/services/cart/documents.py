@@ -32,6 +32,7 @@ from dynamo_shop.services.cart.logic import (
     merge_parts,
     prune_tombstones,
 )
+from dynamo_shop.services.cart.shown import is_unused
 from dynamo_shop.store.isolation import QUORUM_WAIT_MS, Isolation
 from dynamo_shop.util.deadline import Deadline
 
@@ -160,13 +161,18 @@ class CartTable:
         try:
             return await self.read_all(key, replicas, min(QUORUM_WAIT_MS, deadline.left_ms()))
         except Unavailable:
-            if draft.cart == EMPTY and not allow_missing:
+            if is_unused(draft.cart) and not allow_missing:
                 raise
             return draft
 
     async def add(self, key: str, delta: Cart, timeout_ms: float) -> None:
         """Write a delta to a quorum without reading the cart."""
         await self._write(key, delta, False, min(QUORUM_WAIT_MS, timeout_ms))
+
+    async def save_marks(self, key: str, delta: Cart, timeout_ms: float, *, use_one: bool) -> None:
+        """Write what a read records (shown.py). A cart stays readable if that fails."""
+        with suppress(DynamoError):
+            await self._write(key, delta, use_one, min(QUORUM_WAIT_MS, timeout_ms))
 
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float

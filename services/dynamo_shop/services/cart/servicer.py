@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from dynamo_client import Unavailable
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2, privacy_pb2
+from dynamo_protos.shop.cart_pb2 import CART_DISPLAY_NONE, CART_DISPLAY_PART, CART_DISPLAY_WHOLE
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
@@ -31,6 +32,13 @@ from dynamo_shop.services.cart.logic import (
     remove_line,
     set_quantity,
 )
+from dynamo_shop.services.cart.shown import (
+    end_marks,
+    has_unshown_lines,
+    inherit_mark,
+    list_open_marks,
+    record_view,
+)
 from dynamo_shop.store.coalescer import WriteCoalescer
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
@@ -38,6 +46,7 @@ from dynamo_shop.util.deadline import Deadline
 CARTS = TableSpec("shop_cart", "crdt", {"ttl": "30d"})
 """Every change renews the TTL."""
 
+Display: TypeAlias = cart_pb2.CartDisplay.ValueType
 Request: TypeAlias = (
     cart_pb2.AddItemRequest | cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest
 )
@@ -58,6 +67,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     @read_rpc
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
+        deadline = Deadline(timeout_ms)
         if request.require_quorum:
             draft = await self._table.read_for_purchase(
                 request.cart_id, self._replicas, timeout_ms, request.allow_missing_replica
@@ -66,7 +76,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             draft = await self._table.read_replica(request.cart_id, timeout_ms)
         else:
             draft = await self._carts.read(request.cart_id, timeout_ms)
-        return _to_proto(request.cart_id, draft)
+        return await self._show(request.cart_id, draft, request.display, deadline)
 
     @read_rpc
     async def GetQuorumState(
@@ -86,7 +96,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             lambda draft: context_of(draft.cart) != request.context,
             limit_wait_ms(request.wait_ms, timeout_ms),
         )
-        return _to_proto(id, draft)
+        return await self._show(id, draft, CART_DISPLAY_WHOLE, deadline)
 
     @write_rpc
     async def AddItem(self, request: cart_pb2.AddItemRequest, timeout_ms: float) -> cart_pb2.Cart:
@@ -104,7 +114,9 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             raise InvalidArgument("lines", "lines has a duplicate product; list each once")
         arguments = (quantities, request.request_id, self._wall_ms())
         cart_id = request.cart_id
-        return await self._change(cart_id, lambda cart: add_items(cart, *arguments), timeout_ms)
+        return await self._change(
+            cart_id, lambda cart: add_items(cart, *arguments), CART_DISPLAY_WHOLE, timeout_ms
+        )
 
     @write_rpc
     async def SetQuantity(
@@ -138,7 +150,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
                 self._waiters.notify(cart_id)
                 return cart_pb2.Cart(cart_id=cart_id)
         return await self._change(
-            cart_id, lambda cart: clear_observed(cart, *seen), deadline.left_ms()
+            cart_id, lambda cart: clear_observed(cart, *seen), CART_DISPLAY_NONE, deadline.left_ms()
         )
 
     @write_rpc
@@ -154,6 +166,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         if request.until_ms < 0:
             raise InvalidArgument("until_ms", f"until_ms {request.until_ms} must not be negative")
         deadline = Deadline(timeout_ms)
+        display = CART_DISPLAY_NONE if request.omit_lines else request.display
         if request.require_all_replicas:
             guest = (await self._read_all(source, timeout_ms)).cart
         elif request.omit_lines:
@@ -162,33 +175,33 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             other, own = await self._table.read_pair(source, target, timeout_ms)
             guest = other.cart
             if own and guest == EMPTY:  # otherwise `own` may precede the merge that emptied it
-                return _to_proto(target, own)
+                return await self._show(target, own, display, deadline)
         if request.until_ms:
             guest = guest.until(request.until_ms)
         if request.omit_lines and guest == EMPTY:
             return cart_pb2.Cart(cart_id=target)
-        if not guest.edits:  # it is emptied only after a completed merge
+        marks = list_open_marks(guest)
+        if not (guest.edits or marks):  # it is emptied only after a completed merge
             current = await self._carts.read(target, deadline.left_ms())
             if merge_guest_cart(current.cart, guest, source, now_ms) is current.cart:
-                return _to_proto(target, current)
-        # Treat this as a retry: an earlier attempt may have reached only one replica.
-        both = await self._carts.apply_change(
-            target,
-            lambda draft: draft._replace(
-                cart=merge_guest_cart(draft.cart, guest, source, now_ms), is_retry=True
-            ),
-            deadline.left_ms(),
-        )
+                return await self._show(target, current, display, deadline)
+
+        def merge(draft: CartDraft) -> CartDraft:
+            cart = inherit_mark(merge_guest_cart(draft.cart, guest, source, now_ms), marks, now_ms)
+            # Treat this as a retry: an earlier attempt may have reached only one replica.
+            return self._record_view(draft._replace(cart=cart, is_retry=True), display)
+
+        both = await self._carts.apply_change(target, merge, deadline.left_ms())
         self._waiters.notify(target)
 
         def empty(draft: CartDraft) -> CartDraft:
-            rest = draft.cart.without(guest.edits, now_ms)
+            rest = end_marks(draft.cart.without(guest.edits, now_ms), marks)
             return draft._replace(cart=rest, moved=draft.moved.union(guest.edits))
 
         with after_first_write():
             await self._carts.apply_change(source, empty, deadline.left_ms())
         self._waiters.notify(source)
-        return _to_proto(target, both)
+        return _to_proto(target, both, display)
 
     @read_rpc
     async def ExportUserData(
@@ -223,7 +236,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
                     await self._table.read_replica(request.cart_id, deadline.left_ms())
                 ).cart
             timeout_ms = deadline.left_ms()
-        return await self._change(request.cart_id, change, timeout_ms, observed)
+        return await self._change(request.cart_id, change, request.display, timeout_ms, observed)
 
     async def _read_all(self, cart_id: str, timeout_ms: float) -> CartDraft:
         wait_ms = min(ALL_REPLICAS_WAIT_MS, timeout_ms / 2)
@@ -233,24 +246,53 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         self,
         cart_id: str,
         change: Callable[[Cart], Cart],
+        display: Display,
         timeout_ms: float,
         observed: Cart = EMPTY,
     ) -> cart_pb2.Cart:
         after = await self._carts.apply_change(
-            cart_id, lambda draft: draft.including(observed).after(change), timeout_ms
+            cart_id,
+            lambda draft: self._record_view(draft.including(observed).after(change), display),
+            timeout_ms,
         )
         self._waiters.notify(cart_id)
-        return _to_proto(cart_id, after)
+        return _to_proto(cart_id, after, display)
+
+    async def _show(
+        self, cart_id: str, draft: CartDraft, display: Display, deadline: Deadline
+    ) -> cart_pb2.Cart:
+        """Return a cart that was only read. This writes during an outage, and once after it."""
+        shown = self._record_view(draft, display)
+        if shown.cart is not draft.cart:
+            delta = shown.cart.delta_since(draft.cart)
+            use_one = _is_incomplete(draft, display)
+            await self._table.save_marks(cart_id, delta, deadline.left_ms(), use_one=use_one)
+        return _to_proto(cart_id, shown, display)
+
+    def _record_view(self, draft: CartDraft, display: Display) -> CartDraft:
+        if display == CART_DISPLAY_NONE:
+            return draft
+        is_complete = not _is_incomplete(draft, display)
+        return draft._replace(
+            cart=record_view(draft.cart, self._wall_ms(), is_complete=is_complete)
+        )
 
 
-def _to_proto(cart_id: str, draft: CartDraft) -> cart_pb2.Cart:
+def _is_incomplete(draft: CartDraft, display: Display) -> bool:
+    return draft.may_be_incomplete or display == CART_DISPLAY_PART
+
+
+def _to_proto(
+    cart_id: str, draft: CartDraft, display: Display = CART_DISPLAY_NONE
+) -> cart_pb2.Cart:
     cart = draft.cart
     items = [common_pb2.Line(product_id=id, quantity=quantity) for id, quantity in lines(cart)]
     return cart_pb2.Cart(
         cart_id=cart_id,
         lines=items,
         context=context_of(cart),
-        may_be_incomplete=draft.may_be_incomplete,
+        may_be_incomplete=_is_incomplete(draft, display),
+        has_unshown_lines=has_unshown_lines(cart, is_complete=not draft.may_be_incomplete),
     )
 
 

@@ -81,6 +81,8 @@ class Quote(NamedTuple):
     breakdown: pricing_pb2.Breakdown | None
     """None without promotions, codes and tax: the total is then the lines plus shipping."""
     delivery: shipping_pb2.GetQuoteResponse
+    has_unshown_lines: bool = False
+    """Whether the customer last saw an incomplete cart with other lines."""
 
     @property
     def capped_promotion_ids(self) -> list[str]:
@@ -207,7 +209,7 @@ class QuoteBuilder:
         if not cart.lines:
             raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
         quote = await self.price_lines(cart.lines, address, currency_code, deadline, terms)
-        return quote._replace(cart_context=cart.context)
+        return quote._replace(cart_context=cart.context, has_unshown_lines=cart.has_unshown_lines)
 
     async def price_lines(
         self,
@@ -282,7 +284,10 @@ class QuoteBuilder:
     ) -> cart_pb2.Cart:
         carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         request = cart_pb2.GetCartRequest(
-            cart_id=cart_id, require_quorum=True, allow_missing_replica=allow_missing
+            cart_id=cart_id,
+            require_quorum=True,
+            allow_missing_replica=allow_missing,
+            display=cart_pb2.CART_DISPLAY_NONE,
         )
         return await call_peer(carts.GetCart, request, deadline.left_ms())
 

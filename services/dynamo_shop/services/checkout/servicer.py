@@ -8,7 +8,7 @@ from dynamo_client import DynamoError
 from dynamo_protos.shop import checkout_pb2, checkout_pb2_grpc, common_pb2, fraud_pb2, order_pb2
 from dynamo_protos.shop.events_pb2 import Event
 from dynamo_shop.domain.addresses import accept_address, normalize_address
-from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, ShopError
+from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, ShopError, UnshownLines
 from dynamo_shop.domain.ids import check_answer, check_id
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.domain.orders import count_units, is_paid, is_shipped
@@ -288,6 +288,9 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             raise FailedPrecondition(
                 "PRICE_CHANGED", "the total differs from expected_total; request a new quote"
             )
+        is_bound = request.quote_token or request.HasField("expected_total")
+        if quote.has_unshown_lines and not is_bound:
+            raise UnshownLines
         order = order_pb2.Order(
             order_id=order_id,
             number=derive_order_number(order_id),

@@ -46,7 +46,9 @@ class CheckoutAdapter:
         user_id = translated.to_native_id(request.user_id)
         cart = await call_peer(
             self._carts.GetCart,
-            cart_pb2.GetCartRequest(cart_id=user_id, require_replica=True),
+            cart_pb2.GetCartRequest(
+                cart_id=user_id, require_replica=True, display=cart_pb2.CART_DISPLAY_NONE
+            ),
             deadline.left_ms(),
         )
         if not cart.lines:

@@ -82,6 +82,7 @@ class BoutiqueService(
             product_id=request.item.product_id,
             quantity=request.item.quantity,
             request_id=secrets.token_hex(16),
+            display=cart_pb2.CART_DISPLAY_NONE,
         )
         await call_peer(self._carts.AddItem, add, timeout_ms)
         return demo.Empty()
@@ -102,7 +103,9 @@ class BoutiqueService(
     async def EmptyCart(self, request: demo.EmptyCartRequest, timeout_ms: float) -> demo.Empty:
         """Remove the observed items; concurrent additions survive."""
         cart_id, deadline = translated.to_native_id(request.user_id), Deadline(timeout_ms)
-        get = cart_pb2.GetCartRequest(cart_id=cart_id, require_replica=True)
+        get = cart_pb2.GetCartRequest(
+            cart_id=cart_id, require_replica=True, display=cart_pb2.CART_DISPLAY_NONE
+        )
         cart = await call_peer(self._carts.GetCart, get, deadline.left_ms())
         if cart.lines:
             clear = cart_pb2.ClearObservedRequest(

@@ -1,0 +1,67 @@
+"""Record in a cart that a customer was shown only a part of it, until they see all of it.
+
+    "shown HASH" -> time    the lines with this hash were shown as an incomplete cart
+    "ended HASH" -> time    a complete cart was shown after that mark
+
+Invariant: while a cart has open marks, a purchase without a quote buys only lines that match one.
+A complete cart ends only the marks that it has read, so a mark that arrives late still counts.
+
+Marks are stored among the tombstones, which every release merges, and whose ids have no spaces.
+"""
+
+from dynamo_shop.domain.cart_contexts import hash_lines
+from dynamo_shop.services.cart.logic import Cart, lines
+
+_SHOWN = "shown "
+_ENDED = "ended "
+
+
+def list_open_marks(cart: Cart) -> dict[str, int]:
+    """Return the time of each open mark, by the hash of its lines."""
+    marks = {
+        id.removeprefix(_SHOWN): when_ms
+        for id, when_ms in cart.removed.items()
+        if id.startswith(_SHOWN)
+    }
+    return {hash: when_ms for hash, when_ms in marks.items() if when_ms > _get_end_ms(cart, hash)}
+
+
+def record_view(cart: Cart, now_ms: int, *, is_complete: bool) -> Cart:
+    """Record that the cart's lines are shown. Returns the same object if that changes nothing."""
+    if is_complete:
+        return end_marks(cart, list_open_marks(cart))
+    return _open_mark(cart, hash_lines(lines(cart)), now_ms)
+
+
+def end_marks(cart: Cart, marks: dict[str, int]) -> Cart:
+    ends = {_ENDED + hash: when_ms for hash, when_ms in marks.items()}
+    return cart.merge(Cart({}, ends)) if ends else cart
+
+
+def inherit_mark(cart: Cart, marks: dict[str, int], now_ms: int) -> Cart:
+    """Add the newest of the marks of a guest cart that is merged into this one."""
+    return _open_mark(cart, max(marks, key=marks.__getitem__), now_ms) if marks else cart
+
+
+def has_unshown_lines(cart: Cart, *, is_complete: bool) -> bool:
+    """An incomplete read may also have removed lines, so it always needs a matching mark."""
+    marks = list_open_marks(cart)
+    if is_complete and not marks:
+        return False
+    return hash_lines(lines(cart)) not in marks
+
+
+def is_unused(cart: Cart) -> bool:
+    """Return whether the cart has no trace of a change. A mark is none."""
+    return not cart.edits and all(id.startswith((_SHOWN, _ENDED)) for id in cart.removed)
+
+
+def _open_mark(cart: Cart, hash: str, now_ms: int) -> Cart:
+    if hash in list_open_marks(cart):
+        return cart
+    when_ms = max(now_ms, _get_end_ms(cart, hash) + 1)
+    return cart.merge(Cart({}, {_SHOWN + hash: when_ms}))
+
+
+def _get_end_ms(cart: Cart, hash: str) -> int:
+    return cart.removed.get(_ENDED + hash, -1)
