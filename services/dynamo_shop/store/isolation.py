@@ -1,7 +1,12 @@
 """What a process does while it is cut off from the other regions, or from most replicas.
 
-Requests that cannot succeed fail at once. Otherwise each would wait for its deadline, and fill the
-slots that carts need. Carts and browsing fall back to one replica (design/shop.md#carts).
+The store itself serves carts while R and W nodes answer (`pr=0`). This module adds what it lacks:
+
+- With fewer nodes, such as one of three, carts and browsing fall back to a single node.
+- Accounts, stock and orders need their owners. Their requests fail at once, because each would
+  otherwise wait for its deadline, and fill the slots that carts need.
+
+See design/shop.md#carts-without-a-quorum.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

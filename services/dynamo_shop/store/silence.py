@@ -1,10 +1,13 @@
 """Detect a silent partition before the health probe does, for browsing and carts.
 
+`pr=0` does not replace this. The store waits for a silent owner until its link closes, which takes
+seconds, and a login needs R owners in any case. Pages must give up on both sooner.
+
 A late read starts a check. Each round sends a quorum read, then completes a read from one replica.
 The quorum is silent if no quorum read of SILENT_ROUNDS rounds has a response, and one more fails.
 Rounds are counted instead of time, because a busy store or process slows both kinds of read.
 
-See design/shop.md#carts.
+See design/shop.md#carts-without-a-quorum.
 """
 
 import asyncio

@@ -128,10 +128,9 @@ class CartTable:
         self, key: str, other: str, timeout_ms: float
     ) -> tuple[CartDraft, CartDraft | None]:
         """Like `read_quorum`, and in the same request read another cart, or None if that fails."""
-        async with self._isolation.silence.watch(needs_quorum=True):
-            first, second = await self._table.batch_get([key, other], timeout_ms=timeout_ms)
-            if isinstance(first, DynamoError):
-                raise first
+        first, second = await self._table.batch_get([key, other], timeout_ms=timeout_ms)
+        if isinstance(first, DynamoError):
+            raise first
         draft = build_draft(_decode_item(first))
         if isinstance(second, DynamoError):
             return draft, None
