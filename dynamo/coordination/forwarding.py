@@ -61,6 +61,13 @@ class _Forward(NamedTuple):
     """The owners that could take a retry."""
 
 
+class _Abandoned(NamedTuple):
+    """The latest request that left an owner: how long it had waited, and until when that counts."""
+
+    waited_ms: float
+    until_ms: float
+
+
 class _Increment:
     """A forwarded request that no second owner may apply."""
 
@@ -81,6 +88,7 @@ class Forwarder(Component):
         self._requests: set[tuple[Source, int]] = set()
         """The source and original id of each open request, to detect duplicates."""
         self._increments: dict[int, _Increment] = {}
+        self._abandoned: dict[NodeId, _Abandoned] = {}
         self._fit_until_ms: dict[NodeId, float] = {}
         self._timers: TimerWheel[int] = TimerWheel(TIMER_GRAIN_MS, state.alarm)
 
@@ -220,7 +228,9 @@ class Forwarder(Component):
         healthy = [
             node for node in others if node in peers.up and not peers.is_suspect(node, now_ms)
         ]
-        if healthy and increment is None:
+        waited_ms = now_ms - forward.sent_ms
+        if increment is None and any(self._may_be_faster(at, waited_ms, now_ms) for at in healthy):
+            self._abandoned[forward.owner] = _Abandoned(waited_ms, now_ms + 3 * waited_ms)
             return self._fail(id, Code.NOT_SERVING)
         self._timers.add(min(now_ms + CHECK_MS, forward.until_ms), id)
         if not healthy or increment is None or increment.is_copied:
@@ -228,6 +238,11 @@ class Forwarder(Component):
         increment.is_copied = True
         copy = self._address(id, now_ms)._replace(retried=True)
         return [Send(node, copy) for node in healthy]
+
+    def _may_be_faster(self, node: NodeId, waited_ms: float, now_ms: float) -> bool:
+        """If all owners are slow, each retry waits twice as long, or none would ever finish."""
+        last = self._abandoned.get(node)
+        return last is None or now_ms > last.until_ms or waited_ms > 2 * last.waited_ms
 
     def _probe_next(self, id: int, now_ms: float) -> list[Effect]:
         """Probe the next owner. If none has passed, a minority may still accept the increment."""

@@ -31,7 +31,9 @@ def skip_absent_owners(state: CoordinatorState, put: PendingPut) -> Failure | No
     put.causes = [(node, UNREACHABLE) for node in owners if node not in present]
     put.asked = candidates = len(present)
     if (fallbacks := _find_fallbacks(state, put)) is not None:
-        fallbacks.absent = [node for node in owners if node not in present or node in peers.silent]
+        # A silent owner may still acknowledge, so it gets only a fallback node that is left over.
+        fallbacks.absent = [node for node in owners if node not in present]
+        fallbacks.absent += [node for node in present if node in peers.silent]
         candidates += fallbacks.left(peers.up) if put.causes else 0
     needed = put.needed
     if put.causes and put.joint is not None:

@@ -276,3 +276,11 @@ def test_a_restore_replaces_no_document_that_it_has_read_only_in_part(tmp_path):
                 await backups.restore_table(it.db, tmp_path / "all", "page", overwrite=True)
 
     restore()
+
+
+@in_outage("session")
+async def test_a_touch_is_stored_by_a_fallback_node_that_was_too_slow_for_its_read(it):
+    await it.table.put(KEY, "signed in", w=3, ttl="1m")
+    with it.hiding(it.owners[1:]):
+        it.cluster.network.route(it.others[0], it.owners[0]).wan_ms = 600
+        assert await it.table.touch(KEY, ttl="1h", w=3, timeout_ms=5000)

@@ -16,6 +16,11 @@ def test_calls_succeed_as_r_w_and_pr_require(seed):
     OutageScenario(seed).run()
 
 
+def test_slow_owners_neither_starve_a_forwarded_request_nor_take_the_last_fallback_node():
+    plan = draw_outage_plan(920044)
+    OutageScenario(920044, plan=plan._replace(rounds=plan.rounds[:1])).run()
+
+
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_a_planted_bug_is_detected(name):
     mutation, states, problem = MUTATIONS[name]

@@ -23,6 +23,7 @@ from dynamo.testing.cluster.world import Trace
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, DynamoError, Item, connect
 from scenarios.availability_simulation.outage_rule import Reach, judge_read
+from scenarios.availability_simulation.pressure import check_slots_are_free
 from scenarios.call_results import check_batch, drain
 
 OUTAGE_SHARE = 1 / 3
@@ -36,7 +37,7 @@ STATES = (*FAULTS, *CLIENTS)
 """A client's name stands for a healthy node on its side."""
 KNOWN_MS = 6000.0
 """By then, silent links have timed out and the others are open again."""
-TIMEOUT_MS, SLOW_MS, ADDING_GAP_MS = 5000, 200.0, 400.0
+TIMEOUT_MS, SLOW_MS, ADDING_GAP_MS = 10_000, 200.0, 400.0
 TTL_S, TOUCHED_TTL_S = 600, 7200
 
 
@@ -131,6 +132,8 @@ class OutageScenario:
             await simulation.passing(KNOWN_MS)
             await simulation.until(simulation.cluster.is_quiet)
             await self._check_writes(db)
+            for client in clients.values():
+                await check_slots_are_free(simulation, client)
 
     async def _connect(self, stack: AsyncExitStack) -> Database:
         seeds = [node.seed for node in self.simulation.cluster.config.nodes]
