@@ -17,8 +17,8 @@ def test_calls_succeed_as_r_w_and_pr_require(seed):
 
 
 def test_slow_owners_neither_starve_a_forwarded_request_nor_take_the_last_fallback_node():
-    plan = draw_outage_plan(920044)
-    OutageScenario(920044, plan=plan._replace(rounds=plan.rounds[:1])).run()
+    states = ("hidden", "frozen", "c1", "hidden", "dead")
+    OutageScenario(920044, plan=draw_outage_plan(920044)._replace(rounds=(states,))).run()
 
 
 @pytest.mark.parametrize("name", MUTATIONS)

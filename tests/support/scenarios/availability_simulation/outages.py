@@ -73,8 +73,16 @@ def draw_outage_plan(seed: int) -> OutagePlan:
         limit_ms=400_000,
     )
     weights = [rng.choice((0, 1, 2)) for _ in FAULTS] + [4, rng.choice((0, 4))]
-    rounds = tuple(tuple(rng.choices(STATES, weights, k=nodes)) for _ in range(ROUNDS))
+    rounds = tuple(_hide_one_at_most(rng.choices(STATES, weights, k=nodes)) for _ in range(ROUNDS))
     return OutagePlan(cluster, rng.choice(("client", "client", "server")), rounds)
+
+
+def _hide_one_at_most(states: list[str]) -> tuple[str, ...]:
+    """A request that must be forwarded to one of several slow owners may run out of retries."""
+    return tuple(
+        "slow" if state == "hidden" and "hidden" in states[:at] else state
+        for at, state in enumerate(states)
+    )
 
 
 def unite(siblings: list[list[int]]) -> list[int]:
