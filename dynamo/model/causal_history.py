@@ -13,7 +13,9 @@ dots and lose acknowledged writes:
   - The context returned by a put covers its own dot, but not siblings that the writer never saw.
 """
 
+from bisect import bisect_right
 from collections.abc import Mapping
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from dynamo.model.types import Actor
@@ -24,6 +26,8 @@ Interval = tuple[int, int]
 
 COUNTER_INFINITY: Final = 1 << 64
 """Greater than any counter; the upper end of the last `missing` interval."""
+
+_get_first: Final = itemgetter(0)
 
 
 class Dot(NamedTuple):
@@ -45,7 +49,9 @@ class History(NamedTuple):
             return False
         if not self.gaps:
             return True
-        return not any(first <= counter <= last for first, last in self.gaps.get(actor, ()))
+        gaps = self.gaps.get(actor, ())
+        begun = bisect_right(gaps, counter, key=_get_first)
+        return not begun or gaps[begun - 1][1] < counter
 
     def descends(self, other: "History") -> bool:
         """Whether the set contains all of `other`."""
@@ -95,11 +101,11 @@ class History(NamedTuple):
     def without(self, dots: list[Dot]) -> "History":
         if not dots:
             return self
-        missing = {actor: self.missing(actor) for actor in self.vector}
+        missing = {actor: [*self.missing(actor)] for actor in self.vector}
         for actor, counter in dots:
             if actor in missing:
-                missing[actor] = with_interval(missing[actor], (counter, counter))
-        return _from_missing(missing)
+                missing[actor].append((counter, counter))
+        return _from_missing({actor: _merge(intervals) for actor, intervals in missing.items()})
 
     def whole(self) -> "History":
         """Return the history without gaps. Safe only if all owners hold the same record."""
@@ -145,8 +151,12 @@ def _intersection(one: tuple[Interval, ...], other: tuple[Interval, ...]) -> tup
 
 def with_interval(intervals: tuple[Interval, ...], added: Interval) -> tuple[Interval, ...]:
     """Add an interval, merging those that overlap or are adjacent."""
+    return _merge([*intervals, added])
+
+
+def _merge(intervals: list[Interval]) -> tuple[Interval, ...]:
     merged: list[Interval] = []
-    for first, last in sorted((*intervals, added)):
+    for first, last in sorted(intervals):
         if merged and first <= merged[-1][1] + 1:
             merged[-1] = (merged[-1][0], max(merged[-1][1], last))
         else:

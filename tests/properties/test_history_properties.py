@@ -1,5 +1,7 @@
 """Histories equal sets of dots under every operation."""
 
+import sys
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -79,3 +81,18 @@ def test_whole_covers_everything_below(members: frozenset[Dot]) -> None:
     history = history_of(members)
     assert not history.whole().gaps
     assert history.whole().descends(history)
+
+
+def test_the_gaps_of_a_thousand_siblings_take_linear_work() -> None:
+    """A put's context has a gap for each sibling that its writer has not seen."""
+    unseen = [Dot(ACTORS[0], counter) for counter in range(1, 2000, 2)]
+    calls: list[str] = []
+    previous = sys.getprofile()
+    sys.setprofile(lambda _frame, event, _argument: calls.append(event))
+    try:
+        history = History({ACTORS[0]: 2000}, {}).without(unseen)
+        covered = [dot for dot in unseen if history.covers(*dot)]
+    finally:
+        sys.setprofile(previous)
+    assert not covered
+    assert len(calls) < 50 * len(unseen)
