@@ -50,11 +50,13 @@ def reinstate(register: Register, change: Reinstate) -> tuple[Register, ChangeOu
     if change.newest_stamp is not None and register.floor > change.newest_stamp:
         return register, ChangeOutcome(Verdict.FORGOTTEN, register.floor)
     has_value = old.payload is not None
+    # The next write of its slot replaces the last put's receipt, and `descends_from` needs it.
+    outcomes = dict([*old.outcomes, *list_puts(old)[-1:], *register.outcomes])
     after = Register(
         changes=max(old.changes, register.changes + has_value),
         payload=old.payload,
         floor=max(old.floor, register.floor),
-        outcomes=tuple(sorted((dict(old.outcomes) | dict(register.outcomes)).items())),
+        outcomes=tuple(sorted(outcomes.items())),
         base=register.base,
         steps=() if has_value else None,
         expires_ms=old.expires_ms if has_value else register.expires_ms,

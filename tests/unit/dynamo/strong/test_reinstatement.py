@@ -7,9 +7,17 @@ from clusters.strong_registers import KEY, LEDGER, STAMP, item, put
 from dynamo.errors import Code
 from dynamo.messages.events import Reinstate
 from dynamo.messages.strong import STRONG_GET, StrongGet
-from dynamo.records.record import operation_id
+from dynamo.records.record import RetryWindow, operation_id
 from dynamo.strong.gc.floors import Floor
-from dynamo.strong.register import Register, Verdict, encode_register
+from dynamo.strong.register import (
+    ANY_VERSION,
+    EMPTY,
+    Register,
+    RegisterChange,
+    Verdict,
+    decide,
+    encode_register,
+)
 from dynamo.strong.reinstatement import reinstate
 
 OLD = Register(57, b"old", outcomes=((operation_id(STAMP, 1, 1), 57),))
@@ -58,6 +66,17 @@ def test_a_repetition_neither_undoes_nor_doubts_a_delete(replaces_tombstone):
     put(cluster, None)
     verdict = recover(cluster, replaces_tombstone=replaces_tombstone).verdict
     assert (get(cluster), verdict) == ((0, None), Verdict.APPLIED)
+
+
+def test_a_repetition_does_not_undo_a_delete_in_the_slot_of_the_last_put():
+    def write(register, stamp, payload):
+        change = RegisterChange(operation_id(stamp, 1, 1), ANY_VERSION, payload)
+        return decide(register, change, RetryWindow(64, 10_000))[0]._replace(steps=None)
+
+    recovery = Reinstate(7, 1, b"", encode_register(write(EMPTY, STAMP, b"old")), None, True)
+    deleted = write(reinstate(EMPTY, recovery)[0], STAMP + 1, None)
+    after, outcome = reinstate(deleted, recovery)
+    assert (after, outcome.verdict) == (deleted, Verdict.APPLIED)
 
 
 def test_a_deleted_item_keeps_its_version():
