@@ -960,7 +960,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                 operations.reject_if_overloaded(deadline_ms)
         slots = operations.router.slots
         item = place.table.id, place.key, place.sort_key
-        if not slots.enter(item) and first is None:
+        if first is None and not slots.enter(item):
             self._latest_write = None
             await slots.wait(item, deadline_ms)
         response: Any = first
@@ -988,7 +988,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                 response = await self._retry_write(write, ttl, operation, response, deadline_ms)
             slots.release(operation)
         finally:
-            slots.leave(item)
+            if first is None:
+                slots.leave(item)
             if CACHED_SINCE_S:
                 record_write(self.name, place.key, place.sort_key)
         applied: StrongResponse = response

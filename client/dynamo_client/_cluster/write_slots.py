@@ -4,7 +4,7 @@ Invariant: a write gets its operation id only after `enter` or `wait`, so waitin
 """
 
 import asyncio
-from collections import defaultdict
+from collections import deque
 from typing import Final
 
 from dynamo.errors import Code, Failure
@@ -25,24 +25,30 @@ class WriteSlots(Slots):
         super().__init__()
         self._calls = calls
         self.writers: dict[ItemId, int] = {}
-        """The unfinished writes of each item, including those that wait."""
-        self._queues: dict[ItemId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(0))
+        """How many writes of each item have a slot."""
+        self._queues: dict[ItemId, deque[asyncio.Future[None]]] = {}
 
     def enter(self, item: ItemId) -> bool:
-        """Count a write, and return whether it has a slot. Otherwise it must `wait`."""
+        """Take a slot, and return whether one was free. Otherwise the write must `wait`."""
         count = self.writers.get(item, 0)
+        if count >= ITEM_SLOTS_MAX:
+            return False
         self.writers[item] = count + 1
-        return count < ITEM_SLOTS_MAX
+        return True
 
     async def wait(self, item: ItemId, deadline_ms: float) -> None:
-        """Wait for a slot. A write for which this raises has left."""
+        """Wait for a slot. A write for which this raises has none."""
         calls = self._calls
+        turn = asyncio.get_running_loop().create_future()
+        self._queues.setdefault(item, deque()).append(turn)
         calls.waiting_writes += 1
         try:
             async with asyncio.timeout((deadline_ms - calls.now_ms()) / 1000):
-                await self._queues[item].acquire()
+                await turn
         except BaseException as error:
-            self._forget(item)
+            turn.cancel()
+            if not turn.cancelled():  # the slot has just arrived
+                self.leave(item)
             if isinstance(error, TimeoutError):
                 raise _NO_SLOT.error() from None
             raise
@@ -50,14 +56,16 @@ class WriteSlots(Slots):
             calls.waiting_writes -= 1
 
     def leave(self, item: ItemId) -> None:
-        """Pass a write's slot on to the next that waits."""
-        if self._forget(item) >= ITEM_SLOTS_MAX:
-            self._queues[item].release()
-
-    def _forget(self, item: ItemId) -> int:
-        count = self.writers.pop(item) - 1
-        if count:
-            self.writers[item] = count
-        elif self._queues:
-            self._queues.pop(item, None)
-        return count
+        """Pass a write's slot on to the next that waits, or free it."""
+        queue = self._queues.get(item) if self._queues else None
+        while queue:
+            turn = queue.popleft()
+            if not queue:
+                del self._queues[item]
+            if not turn.cancelled():
+                turn.set_result(None)
+                return
+        if self.writers[item] > 1:
+            self.writers[item] -= 1
+        else:
+            del self.writers[item]

@@ -41,3 +41,53 @@ def test_writes_beyond_the_slots_take_turns(monkeypatch: pytest.MonkeyPatch) -> 
         assert not calls.waiting_writes
 
     run_virtually(scenario())
+
+
+def test_writes_that_give_up_together_leave_no_extra_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_slots, "ITEM_SLOTS_MAX", 3)
+
+    async def scenario() -> None:
+        slots = WriteSlots(Calls())
+        began: list[str] = []
+
+        async def write(name: str) -> None:
+            if not slots.enter(ITEM):
+                await slots.wait(ITEM, 1000)
+            try:
+                began.append(name)
+                await passing(0.5)
+            finally:
+                slots.leave(ITEM)
+
+        writes = [asyncio.create_task(write("early")) for _ in range(6)]
+        await passing(0.01)
+        for task in writes[1:]:
+            task.cancel()
+        await passing(0.01)
+        writes += [asyncio.create_task(write("late")) for _ in range(5)]
+        await passing(0.01)
+        assert began.count("late") == 2
+        await asyncio.gather(*writes, return_exceptions=True)
+        assert began.count("late") == 5
+        assert not slots.writers
+
+    run_virtually(scenario())
+
+
+def test_a_write_that_is_cancelled_as_it_gets_its_slot_passes_it_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(write_slots, "ITEM_SLOTS_MAX", 1)
+
+    async def scenario() -> None:
+        slots = WriteSlots(Calls())
+        assert [slots.enter(ITEM) for _ in range(3)] == [True, False, False]
+        second, third = [asyncio.create_task(slots.wait(ITEM, 1000)) for _ in range(2)]
+        await passing(0.01)
+        slots.leave(ITEM)
+        second.cancel()
+        await third
+        slots.leave(ITEM)
+        assert not slots.writers
+
+    run_virtually(scenario())
