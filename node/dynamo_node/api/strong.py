@@ -1,6 +1,7 @@
 """Reads, conditional writes and increments of strong tables."""
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -18,6 +19,7 @@ from dynamo.messages.strong import (
     StrongResponse,
     StrongTouch,
 )
+from dynamo.model.types import OperationId, TableId
 from dynamo.operations.bulk_pacer import WRITE_SLICE_MIN, SliceSize, weigh
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.records.operation_token import OperationToken, encode_operation
@@ -32,6 +34,9 @@ from dynamo_node.api.service import IS_BATCH_ITEM, ApiService, encode_ttl, start
 BATCH_CONCURRENCY = 128
 """Batch items in flight for all callers together; more wait. Raising it: faster batches when
 owners are far apart; lowering it: more capacity for single calls."""
+RESTING_PUTS = 64
+"""A put's response has its id, which the caller may look up or send again. Its slot is therefore
+reused only after this many further puts. Raising it enlarges a busy item."""
 
 T = TypeVar("T")
 
@@ -59,6 +64,7 @@ class StrongService:
 
     def __init__(self, api: ApiService) -> None:
         self._api, self._receipt_slots = api, Slots()
+        self._resting: deque[OperationId] = deque()
         self._slots = asyncio.Semaphore(BATCH_CONCURRENCY)
         # Each item is a request of its own here, so a read costs about as much as a write.
         self._read_size, self._write_size = SliceSize(WRITE_SLICE_MIN), SliceSize(WRITE_SLICE_MIN)
@@ -75,7 +81,7 @@ class StrongService:
             raise InvalidRequest("a write without a value deletes; omit ttl_ms, or call Touch")
         table = self._api.find_table(write.item.table, is_repeatable=bool(write.operation_id))
         item = (table.id, write.item.key, write.item.sort_key)
-        write_id = self._api.ids.identify(write.operation_id, item)
+        write_id = self._identify(write.operation_id, item)
         message = StrongPut(
             STRONG_PUT,
             0,
@@ -91,6 +97,10 @@ class StrongService:
         response, write_id = await self._api.send_write(
             message, write_id, StrongResponse, timeout_ms
         )
+        if not write.operation_id:
+            self._resting.append(write_id.operation)
+            if len(self._resting) > RESTING_PUTS:
+                self._receipt_slots.release(self._resting.popleft())
         return response, write_id.text
 
     async def touch(
@@ -146,13 +156,7 @@ class StrongService:
     async def _send_receipted(
         self, message: StrongIncrement | StrongTouch, operation_id: str
     ) -> StrongResponse:
-        """Send a request under the caller's id, or else in one of this server's slots."""
-        item = (message.table, message.key, message.sort_key)
-        if operation_id:
-            write_id = self._api.ids.identify(operation_id, item)
-        else:
-            operation = self._receipt_slots.take(self._api.ids.generate())
-            write_id = WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
+        write_id = self._identify(operation_id, (message.table, message.key, message.sort_key))
         message = message._replace(operation=write_id.operation, retried=write_id.is_repeatable)
         response, write_id = await self._api.send_write(
             message, write_id, StrongResponse, message.deadline_ms
@@ -160,6 +164,13 @@ class StrongService:
         if not operation_id:
             self._receipt_slots.release(write_id.operation)
         return response
+
+    def _identify(self, operation_id: str, item: tuple[TableId, bytes, bytes]) -> WriteId:
+        """Return the caller's id, or else a new one in one of this server's slots."""
+        if operation_id:
+            return self._api.ids.identify(operation_id, item)
+        operation = self._receipt_slots.take(self._api.ids.generate())
+        return WriteId(encode_operation(*item, operation), operation, is_repeatable=False)
 
     async def get_outcome(self, write: OperationToken, timeout_ms: int) -> str:
         """Return `applied`, `not applied` or `unknown`.
