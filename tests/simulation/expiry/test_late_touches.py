@@ -141,6 +141,8 @@ def test_a_write_before_the_confirmation_follows_the_touch(name, units, network,
 
 
 def test_a_strong_touch_that_is_too_old_gets_a_new_id(network, monkeypatch):
+    monkeypatch.setattr("dynamo.strong.receipts.RECEIPTS_MAX", 8)  # so the writes raise the floor
+
     async def scenario(simulation, db):
         await asyncio.gather(*[write(db, "strong", "k", "valid") for _ in range(80)])
         set_touches_back(monkeypatch, db)
