@@ -42,7 +42,10 @@ Handler: TypeAlias = Callable[[Any, Any, Instant], Sequence[Decision]]
 
 
 class OnDurable:
-    """A store token whose callback, `then(now_ms)`, runs once the write is durable."""
+    """A store token whose callback, `then(now_ms)`, runs once the write is durable.
+
+    The callback must not begin a write with another one, which could outlast a past kernel.
+    """
 
     __slots__ = ("needs_sync", "then")
 
@@ -54,6 +57,11 @@ class OnDurable:
 
     def __repr__(self) -> str:
         return "Durable"  # No address, so simulator traces are reproducible.
+
+
+def clear_attributes(instance: object) -> None:
+    """Drop what an object refers to. The attributes of a compiled class are not affected."""
+    getattr(instance, "__dict__", {}).clear()
 
 
 class Component:
@@ -115,6 +123,13 @@ class Component:
     def fail_in_flight(self, now_ms: float) -> Sequence[Decision]:
         """Fail client requests in flight on an epoch change; clients retry against the new ring."""
         return []
+
+    def dismantle(self) -> None:
+        """Break its reference cycles, once its past kernel is unused (dynamo.kernel.teardown).
+
+        A compiled class that is in a cycle with its own parts must override this.
+        """
+        clear_attributes(self)
 
     def tables_changed(self) -> None:
         """Refresh what is derived from the tables, after a revision changed them in place."""

@@ -203,6 +203,7 @@ class Exchanges(Component):
 
     def _end_wait(self, wait: _Wait) -> Task:
         del self.tasks[wait.task]
+        wait.ask.enough = None  # It may refer to the `Ask`, which forms a cycle.
         for request in wait.ask.pending:
             del self.requests[request]
         return wait.task

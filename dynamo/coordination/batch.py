@@ -65,6 +65,7 @@ def can_share_group(first: Put, put: Put) -> bool:
 class BatchCoordinator(Component):
     """Coordinates batch puts and gets."""
 
+    __deletable__ = ("_groups", "reads")  # for mypyc
     tag = BATCHES
 
     def __init__(self, state: CoordinatorState, is_recovering: Callable[[], bool]) -> None:
@@ -142,6 +143,10 @@ class BatchCoordinator(Component):
 
     def fail_in_flight(self, now_ms: float) -> list[Decision]:
         return self._resolve(self._groups.fail_in_flight(now_ms))
+
+    def dismantle(self) -> None:
+        del self._groups
+        del self.reads
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         return self._resolve(self._groups.expire(now_ms))

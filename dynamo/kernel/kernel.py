@@ -21,6 +21,7 @@ from dynamo.coordination.item_requests import BATCHES
 from dynamo.coordination.writes.grouped import COALESCED_MIN
 from dynamo.errors import ProtocolViolation
 from dynamo.kernel.table_descriptions import TableDescriptions
+from dynamo.kernel.teardown import Teardown
 from dynamo.kernel.wiring import Components, EpochContext
 from dynamo.messages import topics  # noqa: F401 (declares every message)
 from dynamo.messages.anti_entropy import GcSafetyResponse
@@ -78,7 +79,7 @@ from dynamo.model.keys import (
     table_of_key,
 )
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
-from dynamo.ports import RecordStore
+from dynamo.ports import BARRIER, RecordStore
 from dynamo.protocol import V_SHADOWED_TABLES
 from dynamo.records.record import Record
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
@@ -88,6 +89,16 @@ from dynamo.util.build import BUILD
 
 DIRECT_READS: Final = (REPLICA_GET, REPLICA_GETS, REGISTER_GETS)
 """The kinds that `answer_read` serves."""
+
+
+class _EventTime:
+    """The time of the latest event. The components read it here, so that none holds the kernel."""
+
+    def __init__(self) -> None:
+        self.now = Instant(0.0, 0)
+
+    def read(self) -> Instant:
+        return self.now
 
 
 class Kernel:
@@ -103,9 +114,9 @@ class Kernel:
         previous: "Kernel | None",
     ) -> None:
         self._effects: list[Effect] = []
-        self._now = Instant(0.0, 0)
+        self._time = _EventTime()
         carried = None if previous is None else previous.components
-        components = Components(config, identity, store, metrics, epoch, self._get_now, carried)
+        components = Components(config, identity, store, metrics, epoch, self._time.read, carried)
         self.components: Components = components
         self.state = components.state
         self.hints = components.hints
@@ -137,13 +148,14 @@ class Kernel:
             REPLICA_GETS: self._read_records,
             REGISTER_GETS: self._read_registers,
         }
+        self._teardown: Teardown | None = None
 
     def receive(
         self, source: Source, messages: Sequence[tuple[Any, ...]], now: Instant
     ) -> list[Effect]:
         """Parse each message of a frame, and pass it to the handler of its type."""
         self._effects = []
-        self._now = now
+        self._time.now = now
         if isinstance(source, int):
             handlers = self._client_handlers
             if self._fence.is_active():
@@ -181,7 +193,7 @@ class Kernel:
     def complete_writes(self, tokens: list[Any], now: Instant) -> list[Effect]:
         """Handle one group commit. An int token is the id of a put that this node coordinates."""
         self._effects = []
-        self._now = now
+        self._time.now = now
         acks: list[Ack] = []
         for token in tokens:
             if type(token) is int:
@@ -202,7 +214,7 @@ class Kernel:
     def notify(self, event: Event, now: Instant) -> list[Effect]:
         """Pass any other event to the components."""
         self._effects = []
-        self._now = now
+        self._time.now = now
         peers, now_ms = self.state.peers, now.monotonic_ms
         if isinstance(event, Tick):
             for component in self.components.foreground:
@@ -241,7 +253,7 @@ class Kernel:
             message = parse(raw)
         except ProtocolViolation:
             return None
-        self._now = now
+        self._time.now = now
         if not self._scheduler.dirty:
             self._scheduler.request_poll()
         response = self._readers[raw[0]](client, message)
@@ -256,7 +268,8 @@ class Kernel:
     def begin(self, now: Instant) -> list[Effect]:
         """Start this epoch's work on the links that the previous kernel left open."""
         effects: list[Effect] = []
-        self._effects, self._now = effects, now
+        self._effects = effects
+        self._time.now = now
         self._perform(self._scheduler.advance_all(self.state.peers.up, now.monotonic_ms), now)
         return effects
 
@@ -267,6 +280,16 @@ class Kernel:
         for component in self._all:
             self._perform(component.fail_in_flight(now.monotonic_ms), now)
         return effects
+
+    def retire(self, successor: "Kernel") -> None:
+        """Handle no more messages, and free the components once nothing refers to this kernel."""
+        self._handlers.clear()
+        self._peer_handlers.clear()
+        self._client_handlers.clear()
+        self._readers.clear()
+        self._teardown = Teardown(self.components, successor.components)
+        # Tokens complete in order, and the earlier ones may call this kernel's components.
+        self.state.store.put_meta(BARRIER, b"", OnDurable(self._end_last_write))
 
     def deadline(self) -> float | None:
         """Return the monotonic time in ms at which the next Tick is due, or None.
@@ -354,17 +377,17 @@ class Kernel:
             "peers": {node: "up" if node in state.peers.up else "down" for node in peers},
             "operations_in_flight": state.admission.inside,
             "repairs_queued": self.components.read_repair.queued(),
-            "hottest": self._hot_keys.status(self._now.monotonic_ms),
-            **self._scheduler.status(self._now.monotonic_ms),
+            "hottest": self._hot_keys.status(self._time.now.monotonic_ms),
+            **self._scheduler.status(self._time.now.monotonic_ms),
         }
 
     def measure_lags(self) -> dict[str, Any]:
         """Return a part of `status` that includes `disk` and the lags of the background jobs."""
-        lags = self._scheduler.measure_lags(self._now.monotonic_ms)
+        lags = self._scheduler.measure_lags(self._time.now.monotonic_ms)
         return {"disk": self.state.store.disk_status(), **lags}
 
-    def _get_now(self) -> Instant:
-        return self._now
+    def _end_last_write(self, now_ms: float) -> list[Decision]:
+        return []
 
     def _build_handlers(self) -> dict[type[Any], Handler]:
         components = self.components
@@ -416,11 +439,11 @@ class Kernel:
         return handlers
 
     def _read_records(self, client: int, message: Any) -> Message:
-        self._hot_keys.sample_items(message, self._now.monotonic_ms)
+        self._hot_keys.sample_items(message, self._time.now.monotonic_ms)
         return self.components.replica_service.read_many(client, message)
 
     def _read_registers(self, client: int, message: Any) -> Message:
-        self._hot_keys.sample_items(message, self._now.monotonic_ms)
+        self._hot_keys.sample_items(message, self._time.now.monotonic_ms)
         return self.components.direct_reads.read(message)
 
     def _finish(self, now: Instant) -> list[Effect]:

@@ -491,6 +491,7 @@ class NodeCore:
             self._transfers.keep_copied(transfers)
         if keeps_copies(previous, self.topology):
             self._continue_copies(previous, before, transfers)
+        before.retire(self.kernel)
         self.kernel.state.fenced.renew(now.wall_ms)  # lookups asked only their tables' regions
         if self._draining:
             self.kernel.drain()

@@ -34,6 +34,7 @@ from collections.abc import Callable
 from functools import partial, reduce
 from operator import attrgetter
 
+from dynamo.component import clear_attributes
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.limits import LARGE_WRITE_BYTES
 from dynamo.messages.events import Broadcast, Effect
@@ -395,6 +396,10 @@ class Proposer:
         for request in self._pauses.abandon():
             effects += self._requests.fail(request, failure, now_ms)
         return effects
+
+    def dismantle(self) -> None:
+        """See `Component.dismantle`."""
+        clear_attributes(self._pauses)
 
     def validate(self) -> None:
         for item in self._items.values():

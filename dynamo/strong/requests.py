@@ -216,6 +216,10 @@ class RequestTracker:
         self.in_flight += 1
         return request
 
+    def dismantle(self) -> None:
+        """See `Component.dismantle`."""
+        self._parsers.clear()
+
     def _reject(self, source: Source, message: StrongMessage, failure: Failure) -> list[Effect]:
         self._state.count_refusal(failure)
         metrics = self._state.metrics

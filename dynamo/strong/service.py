@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from dynamo.component import Component, Decision, Handler
+from dynamo.component import Component, Decision, Handler, clear_attributes
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.events import Broadcast, Effect, Reinstate, Send, Source
 from dynamo.messages.kv import Failed
@@ -230,6 +230,12 @@ class StrongCoordinator(Component):
         for request in self._router.abandon() if self._router is not None else ():
             effects += self._requests.fail(request, changed, now_ms)
         return effects
+
+    def dismantle(self) -> None:
+        self._timers.clear()
+        self._requests.dismantle()
+        self._proposer.dismantle()
+        clear_attributes(self._versions)
 
     def continue_from(self, previous: "StrongCoordinator") -> None:
         """Avoid the ballots that an earlier kernel used in the same base epoch."""

@@ -317,7 +317,8 @@ class Puller:
         """Pull the items under these leaves. Two peers must not send the same ones at once."""
         while not self._host.may_pull(self.peer, name):
             yield Pause(WAIT_MS)
-        self._host.pulling.add(name)
+        pulling = self._host.pulling  # A past kernel's host is dismantled before this task ends.
+        pulling.add(name)
         self.unequal[name] = leaves
         try:
             yield from self._rest()
@@ -337,7 +338,7 @@ class Puller:
                 if has_few_misses and (self.is_local or self.fetched > fetched) and after < until:
                     leaves = yield from self._compare_leaves(name, leaves, {})
         finally:
-            self._host.pulling.remove(name)
+            pulling.remove(name)
         self._complete([name])
         if not (yield from self._compare([(name, ROOT)], HASHES)) and name not in self.failed:
             self._state.in_sync.differences.record_equal(self.peer, name)

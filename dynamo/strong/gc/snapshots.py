@@ -31,7 +31,10 @@ class PinnedRegisters:
     def __init__(
         self, pinned: Pinned, state: AcceptorView, ready: AbstractSet[PartitionId], floors: bytes
     ) -> None:
-        self._pinned, self._state, self._floors = pinned, state, floors
+        self._pinned = pinned
+        self._floors = floors
+        self._me = state.me
+        self._ring = state.rings.ring
         self._ready, self._tables = frozenset(ready), dict(state.tables)
 
     @property
@@ -53,9 +56,9 @@ class PinnedRegisters:
         self._pinned.close()
 
     def _may_be_stale(self, stored_key: ItemKey) -> bool:
-        state, key = self._state, item_of_register(stored_key)
+        key = item_of_register(stored_key)
         partition, table = partition_of_key(key), self._tables.get(table_of_key(key))
         if table is None:  # ignored by the reader
             return False
-        owners = state.rings.ring.preference_list(partition, table.sides[0])
-        return partition not in self._ready or state.me not in owners
+        owners = self._ring.preference_list(partition, table.sides[0])
+        return partition not in self._ready or self._me not in owners

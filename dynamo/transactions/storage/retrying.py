@@ -418,8 +418,8 @@ class RetryingStore(Store):
             try:
                 return await request()
             except Unavailable as error:
-                certain = error.failure._replace(unknown=False).error()
-                await self._pause_or_raise(certain, backoff, deadline_ms)
+                certain = error.failure._replace(unknown=False)
+                await self._pause_or_raise(certain.error(), backoff, deadline_ms)
 
     async def _pause_or_raise(
         self, error: DynamoError, backoff: Backoff, deadline_ms: float
@@ -428,7 +428,10 @@ class RetryingStore(Store):
         is_transient = isinstance(error, Unavailable) and not isinstance(error, Overloaded)
         is_late = self.now_ms() + 2 * backoff.pause_ms >= deadline_ms
         if not is_transient or is_disk_full(error) or is_late:
-            raise error from None
+            try:
+                raise error from None
+            finally:
+                del error  # Its traceback refers to this frame, which forms a cycle.
         await asyncio.sleep(backoff.draw_s(self.random))
         self._require_usable()
 

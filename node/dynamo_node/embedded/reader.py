@@ -61,9 +61,8 @@ class NodeReader(LocalReader):
         self, key: ItemKey, epoch: int, estimate_ms: Callable[[], int]
     ) -> tuple[bytes | None, int, int]:
         node, request = self._node, RegisterGets(REGISTER_GETS, 0, VALUES, (key,), epoch)
-        votes = node.kernel.components.direct_reads.read_votes(
-            request, self._durable, node.wall_ms, []
-        )
+        kernel = node.kernel  # A past kernel's components are whole only while it is held.
+        votes = kernel.components.direct_reads.read_votes(request, self._durable, node.wall_ms, [])
         if votes.ballots[0] is None:
             raise ReadDeclined
         self._confirm(key, epoch)
@@ -72,8 +71,9 @@ class NodeReader(LocalReader):
     def _confirm(self, key: ItemKey, epoch: int) -> None:
         """Follows the read: a drop or a restore begins a new epoch before it changes any record."""
         node = self._node
+        kernel = node.kernel  # held, as in `read_register`
         if (
-            node.core.kernel.components.fence.is_active()
+            kernel.components.fence.is_active()
             or node.core.epoch != epoch
             or node.guard.is_active
             or node.failed.done()

@@ -42,9 +42,9 @@ async def collect_garbage() -> None:
     Python counts new objects less freed ones. A steady load replaces every cached object without
     raising that count, and the next burst would then pause all replicas for up to 100 ms.
 
-    Connections and requests leave no cycles. Full collections free the kernels of past epochs, and
-    are a safety net. They also follow a timer, because the count of blocks overlooks large objects,
-    and is always 0 with PYTHONMALLOC=malloc.
+    Connections, requests and epochs leave no cycles, so full collections are a safety net. They
+    also follow a timer, because the count of blocks overlooks large objects, and is always 0 with
+    PYTHONMALLOC=malloc.
     """
     gc.set_threshold(GC_THRESHOLD, 20, 1 << 30)
     live_blocks = sys.getallocatedblocks()

@@ -1,4 +1,4 @@
-"""With the collector off, a node frees what its connections and requests have used.
+"""With the collector off, a node frees what its connections, requests and epochs have used.
 
 A cycle that lives for a second waits for a full collection, with every buffer that it refers to.
 """
@@ -195,6 +195,7 @@ WORKLOADS = (
     speak_another_protocol,
     make_requests,
     restart_peer,
+    change_tables,
 )
 
 
@@ -206,7 +207,7 @@ WORKLOADS = (
         pytest.param(True, "grpcio", marks=pytest.mark.long),
     ],
 )
-async def test_only_the_kernels_of_past_epochs_need_the_collector(
+async def test_nothing_needs_the_collector(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_secure: bool, grpc_server: str
 ) -> None:
     monkeypatch.setitem(ENVIRONMENT, SERVER_VARIABLE, grpc_server)
@@ -214,5 +215,4 @@ async def test_only_the_kernels_of_past_epochs_need_the_collector(
         await create_tables(site)
         for work in WORKLOADS:
             assert not await site.find_cycles(work), work.__name__
-        assert all("Components" in each for each in await site.find_cycles(change_tables))
         assert (await site.report("n1"))["kernels"] == 1
