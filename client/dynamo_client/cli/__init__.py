@@ -36,12 +36,21 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         # On Windows, Typer would expand *, ~, $ and % in keys and values, even in quoted ones.
         app(args=arguments, windows_expand_args=False)
     except OSError as error:
-        if not _is_closed_pipe(error):
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            print(f"dynamo: a write failed: {error.strerror}; free some space", file=sys.stderr)
+        elif not _is_closed_pipe(error):
             raise
-        # The reader closed the pipe; keep the interpreter's final flush from failing too.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _discard_unwritable_output()
         sys.exit(1)
     sys.exit(0)
+
+
+def _discard_unwritable_output() -> None:
+    """Keep the interpreter's final flush from failing too."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _is_closed_pipe(error: OSError) -> bool:

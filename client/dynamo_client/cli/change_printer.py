@@ -4,8 +4,8 @@ from collections.abc import Callable
 from itertools import count
 from typing import Protocol, TypeVar
 
+from dynamo.toolkit.terminal.output_thread import drain_output
 from dynamo_client.cli.output import format_context, print_line, print_text
-from dynamo_client.cli.output_thread import drain_output
 from dynamo_client.errors import LeaseLost
 from dynamo_client.streams.group import Group
 

@@ -17,11 +17,11 @@ from dynamo.model.system_tables import refuse_direct_write
 from dynamo.security.access_keys import AccessKey, redact
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.terminal.output_thread import queue_output
 from dynamo.wire.tls import Tls
 from dynamo_client._cluster.connections import is_administrative
 from dynamo_client._runtime.shared_store import load_shared_store
 from dynamo_client.cli import output
-from dynamo_client.cli.output_thread import queue_output
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.session import load_token, save_token
 from dynamo_client.database import Database, connect

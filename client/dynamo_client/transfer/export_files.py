@@ -4,7 +4,6 @@ The partial file of every text format holds JSON Lines, so all of them resume in
 """
 
 import os
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
@@ -14,6 +13,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.toolkit.inputs.source import RECORD_CHARS_MAX
 from dynamo.toolkit.process.files import open_large_file, sync_file, sync_path
 from dynamo.toolkit.process.tasks import finish_in_thread
+from dynamo.toolkit.terminal.output_thread import write_output
 from dynamo_client.transfer.formats import choose_format, convert
 from dynamo_client.transfer.parquet_format import parquet_rows
 from dynamo_client.transfer.rows import Row, format_line, parse_line
@@ -54,7 +54,7 @@ def partial_path(name: str) -> Path:
 async def export_rows(
     name: str, *, resume: bool, format_row: Callable[[Row], bytes] = format_line
 ) -> AsyncIterator[Callable[[list[Row]], Awaitable[None]]]:
-    """Like `open_export`, but yield a function that appends rows without blocking the loop.
+    """Yield a function that appends rows to a file or stdout without blocking the loop.
 
     The scan's requests would expire behind a slow reader or disk. None may outlast the block.
     """
@@ -62,6 +62,12 @@ async def export_rows(
     async def write(rows: list[Row]) -> None:
         await finish_in_thread(_write_rows, output, rows)
 
+    async def print_rows(rows: list[Row]) -> None:
+        await write_output(b"".join(map(format_row, rows)))
+
+    if name == STDIO:
+        yield print_rows
+        return
     with ExitStack() as stack:
         export = open_export(name, resume=resume, format_row=format_row)
         output = await finish_in_thread(stack.enter_context, export)
@@ -81,10 +87,6 @@ def open_export(
 
     Raises InvalidRequest if the file exists or cannot be written.
     """
-    if name == STDIO:
-        yield JsonLinesWriter(sys.stdout.buffer, format_row)
-        sys.stdout.buffer.flush()
-        return
     if Path(name).exists():
         raise InvalidRequest(f"{name} exists already; remove it or choose another name")
     writes_parquet = is_parquet(name)

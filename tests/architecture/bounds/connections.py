@@ -22,7 +22,7 @@ CONNECTIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "output of a `dynamo` command that its reader has not taken",
-        ("dynamo_client.cli.output_thread:QUEUED_WRITES_MAX",),
+        ("dynamo.toolkit.terminal.output_thread:QUEUED_WRITES_MAX",),
         "the command waits for the reader",
         "",
         "integration/cli/test_slow_readers.py::test_a_full_queue_waits_for_the_reader",

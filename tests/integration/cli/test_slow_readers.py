@@ -3,17 +3,22 @@
 import asyncio
 import errno
 import io
+import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
+from subprocess import PIPE, Popen, TimeoutExpired
 from typing import Any
 
 import pytest
 
 from dynamo.toolkit.process import files
 from dynamo.toolkit.process.tasks import finish_in_thread
-from dynamo_client.cli import change_printer, main, output_thread
+from dynamo.toolkit.terminal import output_thread
+from dynamo_client.cli import change_printer, main
 from dynamo_client.errors import LeaseLost
 from dynamo_client.streams.group import Group
 from dynamo_client.sync import connect
@@ -122,8 +127,8 @@ def test_a_change_that_could_not_be_written_is_not_acknowledged(seeds: str) -> N
     watch = "watch", "session", "--existing", "--group", "archiver", "--limit", ITEMS
     full = Streams()
     full.stdout.before_write = fail
-    with pytest.raises(OSError, match="No space"):
-        full.run(seeds, *watch)
+    assert full.run(seeds, *watch) == 1
+    assert b"No space left" in full.stderr.data
     streams = Streams()
     assert streams.run(seeds, *watch) == 0
     assert len({*bytes(streams.stdout.data).splitlines()}) == ITEMS
@@ -145,6 +150,23 @@ def test_a_watch_goes_on_after_its_reader_has_cost_it_the_lease(
     assert streams.run(seeds, *watch) == 0
     assert streams.stdout.data.count(VALUE.encode()) == ITEMS
     assert change_printer.LEASE_LOST.encode() in streams.stderr.data
+
+
+@pytest.mark.parametrize("command", ["export session -", "watch session --existing"])
+def test_ctrl_c_ends_a_command_whose_reader_has_stopped(seeds: str, command: str) -> None:
+    program = (
+        "import signal; signal.signal(signal.SIGINT, signal.default_int_handler); "
+        "from dynamo.entrypoints import dynamo; dynamo()"
+    )
+    words = [sys.executable, "-c", program, "--seeds", seeds, "--timeout-ms", "30000"]
+    environment = os.environ | {"PYTHONUNBUFFERED": ""}
+    with Popen([*words, *command.split()], stdout=PIPE, env=environment) as process:
+        os.read(process.stdout.fileno(), 1)
+        for _ in range(60):
+            process.send_signal(signal.SIGINT)
+            with suppress(TimeoutExpired):
+                process.wait(0.5)
+        assert process.returncode in (130, -signal.SIGINT)
 
 
 def test_a_full_queue_waits_for_the_reader(monkeypatch: pytest.MonkeyPatch) -> None:

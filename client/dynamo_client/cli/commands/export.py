@@ -5,10 +5,10 @@ from typing import Annotated
 import typer
 
 from dynamo.errors import InvalidRequest
+from dynamo.toolkit.terminal.output_thread import drain_output
 from dynamo_client.cli.application import app
 from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import DONE, print_text
-from dynamo_client.cli.output_thread import drain_output
 from dynamo_client.cli.parameters import TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, progress_reporter, run

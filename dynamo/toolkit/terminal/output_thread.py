@@ -6,6 +6,8 @@ leases. The loop therefore only queues its writes, and one thread performs them 
 """
 
 import asyncio
+import os
+import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -13,6 +15,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO
 
+from dynamo.toolkit.process.tasks import finish_in_thread
+
+INTERRUPTED = 128 + signal.SIGINT
 QUEUED_WRITES_MAX = 50_000
 """At this bound the loop does block. It holds more than a day of progress lines."""
 
@@ -27,14 +32,33 @@ def queue_output() -> Iterator[None]:
     if streams != (sys.__stdout__, sys.__stderr__) or None in streams:
         yield
         return
-    with ThreadPoolExecutor(1, "output") as thread:
-        queue = _WriteQueue(thread)
+    queue = _WriteQueue()
+    try:
         with (
             redirect_stdout(_QueuedStream(sys.stdout, queue)),
             redirect_stderr(_QueuedStream(sys.stderr, queue)),
         ):
             yield
-        queue.collect(keep=0)
+    finally:
+        queue.close()
+    queue.collect(keep=0)
+
+
+async def write_output(data: bytes) -> None:
+    """Write bytes to stdout, and wait until the reader has taken them."""
+    if isinstance(sys.stdout, _QueuedStream):
+        sys.stdout.queue.submit(_write_bytes, data)
+        await drain_output()
+    else:
+        await finish_in_thread(_write_bytes, data)
+
+
+def _write_bytes(data: bytes) -> None:
+    """With PYTHONUNBUFFERED, a signal such as Ctrl-Z cuts a write short."""
+    stream = sys.stdout.buffer
+    while data:
+        data = data[stream.write(data) :]
+    stream.flush()
 
 
 async def drain_output() -> None:
@@ -49,11 +73,11 @@ async def drain_output() -> None:
 
 
 class _WriteQueue:
-    def __init__(self, thread: ThreadPoolExecutor) -> None:
-        self._thread = thread
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, "output")
         self._pending: deque[Future[object]] = deque()
 
-    def submit(self, write: Callable[..., object], *arguments: str) -> None:
+    def submit(self, write: Callable[..., object], *arguments: str | bytes) -> None:
         """Wait for the write, unless an event loop calls. Raises an earlier write's error."""
         if asyncio._get_running_loop() is None:
             self._thread.submit(write, *arguments).result()
@@ -64,6 +88,14 @@ class _WriteQueue:
     async def drain(self) -> None:
         await asyncio.wrap_future(self._thread.submit(lambda: None))  # It runs after every write.
         self.collect(keep=QUEUED_WRITES_MAX)
+
+    def close(self) -> None:
+        """Wait for the writes. Ctrl-C abandons them and ends the process."""
+        try:
+            self._thread.shutdown()
+        except KeyboardInterrupt:
+            # An ordinary exit would wait, uninterruptibly, for the lock that a blocked write holds.
+            os._exit(INTERRUPTED)
 
     def collect(self, *, keep: int) -> None:
         """Check the finished writes, and block until at most `keep` others remain.
