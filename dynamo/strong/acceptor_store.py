@@ -273,13 +273,15 @@ class AcceptorStore(Component):
             decisions += send_promises(source, in_memory)
         if not logged:
             return decisions
-        fence = self._promises.fence
-
-        def respond(_: float) -> Sequence[Decision]:
-            self._promises.record_durable(fence)
-            return send_promises(source, logged)
-
+        # Compiled, a nested function would be in a reference cycle with its variables.
+        respond = partial(self._send_logged, source, logged, self._promises.fence)
         return [*decisions, *self._respond_after_sync(OnDurable(respond))]
+
+    def _send_logged(
+        self, source: Source, promises: list[AcceptorStateResponse], fence: Ballot, now_ms: float
+    ) -> Sequence[Decision]:
+        self._promises.record_durable(fence)
+        return send_promises(source, promises)
 
     def _build_promise(self, request: PrepareRequest, state: Acceptor) -> AcceptorStateResponse:
         key, accepted, value, is_vote = request.key, state.accepted, state.value, state.is_vote

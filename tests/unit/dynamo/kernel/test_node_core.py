@@ -359,8 +359,9 @@ def test_an_unsynced_stable_vector_becomes_durable_in_the_next_epoch() -> None:
         EPOCH_MESSAGE, *encode_message(Decided(topology.epoch, topology.encoded()))
     )
     cluster.feed(N1, Received(N2, (tuple(message),)))
-    settled = cluster.cores[N1].kernel.components.repair.stable_vectors
-    assert cluster.cores[N1].kernel is not kernel
+    successor = cluster.cores[N1].kernel
+    settled = successor.components.repair.stable_vectors
+    assert successor is not kernel
     assert settled.taken(name) == {"n9/a": 7}
     assert settled.durable(name) == {}
     cluster.settle()
