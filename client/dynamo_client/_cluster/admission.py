@@ -5,7 +5,7 @@ The *backlog* is the client's unfinished requests. The rule:
 1. A request is refused only if the backlog has grown without a break for 40 % of its timeout, and
    at least 400 ms, and would by now take the other 60 % to serve.
 2. The client then refuses the requests that find no free slot.
-3. The overload ends with the first 100 ms in which the backlog does not grow and few are refused.
+3. The overload ends when the backlog is empty, or stops growing after 200 ms with few refusals.
 
 Invariant: no request of a job is refused if the cluster can serve the whole job within one timeout.
 Distance, a slow disk, a blocked loop and a fixed number of callers all make a backlog, but none
@@ -31,7 +31,7 @@ shorter stall of the cluster for one."""
 GROWTH_MS_MIN: Final = 400.0
 FEW_REFUSALS: Final = 0.05
 """For each success. So few do not prolong an overload while a long job drains."""
-IN_FLIGHT_MS: Final = 150.0
+IN_FLIGHT_MS: Final = 100.0
 """A client sends no more requests at once than the nodes answer in this time, plus twice the
 latency. Raising it lets one client delay the others more; lowering it leaves nodes idle."""
 RETEST_EVERY_MS: Final = 4000.0
@@ -63,6 +63,7 @@ class Admission:
         self._longest_gap_ms = 0.0
         """Between responses. A blocked loop leaves a gap, and so does a rise of the latency."""
         self._previous_peak = BUSY_BACKLOG
+        self._was_refusing = False
         self._tick = _Tick(now_ms)
 
     def admits(self, backlog: int, left_ms: float) -> bool:
@@ -87,6 +88,9 @@ class Admission:
             tick.successes += count
         elif result.code == Code.DEADLINE_EXCEEDED:
             tick.timeouts += count
+        if backlog == count and tick.successes > tick.timeouts:  # the queue has drained
+            self.growth_ms = 0.0
+            self.refusals = 0
 
     def end_tick(self, backlog: int, now_ms: float) -> bool:
         """Call it every TICK_MS. Return whether the backlog is still high."""
@@ -105,7 +109,9 @@ class Admission:
         self._throughput.record(0, tick.began_ms)  # starts its clock
         self._throughput.record(tick.successes, now_ms)
         is_timing_out = tick.timeouts > tick.successes
-        hides_growth = is_timing_out or tick.refusals > FEW_REFUSALS * tick.successes
+        is_refusing = tick.refusals > FEW_REFUSALS * tick.successes
+        hides_growth = is_timing_out or is_refusing or self._was_refusing
+        self._was_refusing = is_refusing  # responses come in bursts, so one tick proves nothing
         if peak <= self._previous_peak and not hides_growth:
             self.growth_ms = 0.0
             self.refusals = 0

@@ -422,3 +422,15 @@ def test_an_overload_that_begins_in_a_stall_does_not_time_requests_out_for_ever(
 
     results = run_virtually(scenario())
     assert list_outcomes([each for each in results if each.sent_ms > 5000]) == {"ok", "OVERLOADED"}
+
+
+@pytest.mark.slow
+def test_a_short_lull_does_not_end_an_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(2, 2000)
+        await server.offer(0.9, 190)
+        await server.offer(2, 1000)
+        return await server.finish()
+
+    assert max(each.took_ms for each in run_virtually(scenario()) if each.sent_ms > 2000) < 300
