@@ -42,7 +42,10 @@ class AsyncioScheduler(Scheduler):
         results: list[T] = []
         for result in await asyncio.gather(*calls, return_exceptions=True):
             if isinstance(result, BaseException):
-                raise result
+                try:
+                    raise result
+                finally:
+                    del result  # Its traceback refers to this frame, which forms a cycle.
             results.append(result)
         return results
 

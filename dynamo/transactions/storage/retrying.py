@@ -249,7 +249,10 @@ class RetryingStore(Store):
             return await self._swap_once(slot, payload, version, until_ms)
         except DynamoError as error:
             failed = error
-        return await self.resume_swap(Swap(slot, payload, version), failed, deadline_ms)
+        try:
+            return await self.resume_swap(Swap(slot, payload, version), failed, deadline_ms)
+        finally:
+            del failed  # Its traceback refers to this frame, which forms a cycle.
 
     async def swap_all(self, swaps: Sequence[Swap], deadline_ms: float) -> list[Swapped]:
         self._require_usable()
@@ -262,20 +265,26 @@ class RetryingStore(Store):
         self, swap: Swap, error: DynamoError, deadline_ms: float
     ) -> tuple[bool, Stored]:
         backoff, attempt_ms = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX), ATTEMPT_MS
-        while True:
-            if isinstance(error, OutcomeUnknown):
-                if await self._was_applied(error, deadline_ms):
-                    payload = swap.payload
-                    return True, ABSENT if payload is None else Stored(payload, _UNKNOWN_VERSION)
-                error = error.failure._replace(unknown=False).error()
-            elif not isinstance(error, Unavailable):
-                raise error
-            await self._pause_or_raise(error, backoff, deadline_ms)
-            attempt_ms *= 2
-            try:
-                return await self._swap_once(*swap, self._limit_attempt(attempt_ms, deadline_ms))
-            except DynamoError as again:
-                error = again
+        try:
+            while True:
+                if isinstance(error, OutcomeUnknown):
+                    if await self._was_applied(error, deadline_ms):
+                        payload = swap.payload
+                        return True, ABSENT if payload is None else Stored(
+                            payload, _UNKNOWN_VERSION
+                        )
+                    error = error.failure._replace(unknown=False).error()
+                elif not isinstance(error, Unavailable):
+                    raise error
+                await self._pause_or_raise(error, backoff, deadline_ms)
+                attempt_ms *= 2
+                try:
+                    until_ms = self._limit_attempt(attempt_ms, deadline_ms)
+                    return await self._swap_once(*swap, until_ms)
+                except DynamoError as again:
+                    error = again
+        finally:
+            del error  # as in `swap`
 
     def _limit_attempt(self, attempt_ms: float, deadline_ms: float) -> float:
         """Return a swap's deadline. Half of the remaining time is kept for learning the outcome."""
@@ -408,7 +417,10 @@ class RetryingStore(Store):
             if outcome == "unknown":
                 break
             return outcome == "applied"
-        raise unknown
+        try:
+            raise unknown
+        finally:
+            del unknown  # as in `swap`
 
     async def _retry(self, request: Callable[[], Awaitable[T]], deadline_ms: float) -> T:
         """Repeat a request that is idempotent."""
@@ -431,7 +443,7 @@ class RetryingStore(Store):
             try:
                 raise error from None
             finally:
-                del error  # Its traceback refers to this frame, which forms a cycle.
+                del error  # as in `swap`
         await asyncio.sleep(backoff.draw_s(self.random))
         self._require_usable()
 

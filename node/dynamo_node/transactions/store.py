@@ -199,7 +199,10 @@ class NodeStore(RetryingStore):
             return
         for result in await self._batches.put(name, writes, _WRITE, timeout_ms):
             if isinstance(result, Exception):
-                raise result
+                try:
+                    raise result
+                finally:
+                    del result  # Its traceback refers to this frame, which forms a cycle.
 
     async def _read_span(
         self, table: TableConfig, span: KeyRange, limit: int, deadline_ms: float

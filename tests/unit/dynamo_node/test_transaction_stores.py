@@ -1,13 +1,16 @@
 """The transaction engine's two stores, on a client and on a node, behave alike."""
 
 import asyncio
+import gc
 import time
+import weakref
+from contextlib import suppress
 from math import inf
 
 import pytest
 from timing.polling import pause
 
-from dynamo.errors import InvalidRequest, Unavailable, UnknownTable
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.transactions.field_samples import SAMPLE_ITEMS
 from dynamo.transactions.storage.port import ABSENT, Segment, Slot, SortRange, Stored
 from dynamo_client import Field, Index, connect
@@ -197,6 +200,36 @@ async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatc
     assert limits[0] == SAMPLE_ITEMS
     assert limits == sorted(limits, reverse=True)
     assert len([each async for each in table.query_index("by", "a")]) == 100
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        Failure(Code.INVALID_REQUEST),
+        Failure(Code.OVERLOADED),
+        Failure(Code.QUORUM_NOT_REACHED),
+        Failure(Code.DEADLINE_EXCEEDED, unknown=True),
+    ],
+)
+async def test_a_failed_swap_frees_its_payload_without_the_collector(store, monkeypatch, failure):
+    class Payload:
+        pass
+
+    async def fail(*_):
+        raise failure.error()
+
+    monkeypatch.setattr(type(store), "_swap_once", fail)
+    monkeypatch.setattr(type(store), "_look_up_outcome", fail)
+    payload = Payload()
+    reference = weakref.ref(payload)
+    gc.disable()
+    try:
+        with suppress(DynamoError):
+            await store.swap(Slot(1, b"k"), payload, 0, store.now_ms() + 100)
+        del payload
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 async def test_only_the_requests_of_clients_count_as_load(cluster, db, monkeypatch):
