@@ -51,6 +51,7 @@ hellos = st.builds(
     relay_to=st.text(max_size=40),
     region=st.text(max_size=40),
     grpc_port=st.integers(0, 65_535),
+    partitions=st.integers(0, 65_536),
     clock_ms=st.integers(0, 1 << 62),
     time_ms=st.integers(0, 1 << 62),
     ancestors=st.lists(st.text(max_size=16), max_size=3).map(tuple),

@@ -67,7 +67,7 @@ SYNONYMS = {"ttl_ms": "ttl", "writes": "batch", "keys": "batch", "items": "batch
 NOT_OPTIONS = {
     *("self", "unsupported", "table", "key", "value", "fn", "path", "changes"),
     *(each.name for each in kv_pb2.ChangeRequest.DESCRIPTOR.oneofs_by_name["change"].fields),
-    *("r", "session"),  # these affect only reads, and no write carries them
+    *("r", "pr", "session"),  # these affect only reads, and no write carries them
     *("started_ms", "confirmation"),  # the scope of a touch, which test_late_touches.py covers
     "return_item",  # selects another message, which test_touches_that_return_the_item crosses
 }

@@ -39,8 +39,9 @@ class DistantRegions(RegionSimulation):
         """Write to `stock` once through a given node, as gRPC does, and return the response."""
         calls = self._callers[self.cluster.network.regions[node]]
         stamp = self._clock.next(self.cluster.machines[NodeId(node)].clock.wall_ms())
-        item, operation = (STOCK.id, key, b""), operation_id(stamp, 1, 1)
-        put = StrongPut(STRONG_PUT, calls.next_id(), 1000, 0, *item, ANY_VERSION, value, operation)
+        id = calls.next_id()
+        item, operation = (STOCK.id, key, b""), operation_id(stamp, ord(node[0]), id)
+        put = StrongPut(STRONG_PUT, id, 1000, 0, *item, ANY_VERSION, value, operation)
         response = asyncio.get_running_loop().create_future()
         calls.call(NodeId(node), put, response.set_result, 1100)
         return await response
