@@ -17,7 +17,7 @@ from dynamo_shop.tools.local.plan import ShopLayout
 PARTITIONS = 32
 """Enough for eight nodes. Each node keeps Merkle state for every partition of every table."""
 _SAMPLE_TABLES = {
-    "cart": {"id": 1, "conflict_rule": "siblings"},
+    "cart": {"id": 1, "conflict_rule": "siblings", "pr": 0},
     "session": {"id": 2, "conflict_rule": "lww"},
     "catalog": {"id": 3, "conflict_rule": "lww", "r": 1},
     "document": {"id": 7, "conflict_rule": "crdt"},
