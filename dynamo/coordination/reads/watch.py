@@ -324,7 +324,10 @@ class WatchCoordinator(Exchanges):
             known &= members
         if not known or not known < members or cursor.gone or cursor.epoch > self._state.ring.epoch:
             return set()
-        joined = {node for node in members if self._joined(node) >= max(1, cursor.whole)}
+        since = cursor.whole
+        if since < owning.since:  # it may have been drained mid-change, while a joiner was silent
+            since = min(since, owning.previous_since + 1)
+        joined = {node for node in members if self._joined(node) >= max(1, since)}
         resumes = all(each.reaches for node, each in page.answers.items() if node in known)
         is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
         is_needed = is_small or not owning.covered(known)

@@ -43,6 +43,10 @@ def test_any_commands_keep_the_properties(seed):
     OperatorScenario(seed).run()
 
 
+def test_a_stream_that_was_drained_beside_a_silent_joiner_continues():
+    OperatorScenario(611934).run()
+
+
 @pytest.mark.rotating(2)
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_breaks_its_property(name, monkeypatch, record_property):
