@@ -49,7 +49,7 @@ SAMPLES = {
     "key start prefix gt ge": ["k", b"k"],
     "stop lt le": ["z", b"z"],
     "sort_key": ["", b""],
-    "value old new default holder metadata amount number minimum r w limit segments slices": [1],
+    "value old new default holder metadata amount number minimum r pr w limit segments slices": [1],
     "segment shard if_version": [0],
     "maximum timeout_ms wait_ms patience_ms lease_ms processing_ms slow_ms": [60_000],
     "ttl": [3600, "1h", timedelta(hours=1)],

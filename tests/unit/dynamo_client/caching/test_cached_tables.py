@@ -350,6 +350,7 @@ def test_a_late_write_is_seen_once_its_outcome_is_known(
     operation = operations.new_operation(0)
     with monkeypatch.context() as patch:
         patch.setattr(type(operations.router.clock), "operation", lambda *_: operation)
+        patch.setattr("dynamo.strong.slots.Slots.take", lambda *_: operation)
         put_elsewhere(table, key, 1)  # as if it had timed out before the get
     place = operations.place(operations.router.view.by_name[kind].id, key, b"")
     error = write_error(Failure(Code.DEADLINE_EXCEEDED, "", unknown=True), place, operation)
