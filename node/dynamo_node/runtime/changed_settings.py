@@ -54,8 +54,8 @@ def announce_settings(
             authorization=config.security.authorization,
             layout=describe_layout(config).compute_digest(),
         )
-    if protocol < V_FOUNDING_LIMITS:
-        return ours
+    if protocol < V_FOUNDING_LIMITS:  # the starting node would adopt them, and break a rollback
+        return ours._replace(founding_limits=())
     return ours._replace(founding_limits=astuple(config.founding_limits or config.limits))
 
 

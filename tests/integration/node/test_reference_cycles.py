@@ -215,4 +215,6 @@ async def test_nothing_needs_the_collector(
         await create_tables(site)
         for work in WORKLOADS:
             assert not await site.find_cycles(work), work.__name__
-        assert (await site.report("n1"))["kernels"] == 1
+        async with asyncio.timeout(30):  # a past kernel stays until its last write is durable
+            while (await site.report("n1"))["kernels"] != 1:
+                pass
