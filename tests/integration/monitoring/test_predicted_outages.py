@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from drivers.doctor_checks import Doctor
@@ -70,6 +71,16 @@ async def can_read(db: Database, keys: list[str]) -> bool:
     return not any(isinstance(each, Exception) for each in await db.table("pr0").batch_get(keys))
 
 
+async def can_write(db: Database, keys: list[str]) -> bool:
+    """For a second after its start, a fallback node cannot rule out that a write was fenced."""
+    try:
+        for key in keys:
+            await db.table("pr0").put(key, [], sort_key=uuid4().hex)
+    except Unavailable:
+        return False
+    return True
+
+
 async def test_each_further_loss_has_the_predicted_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "SETTLE_S", 0)
     async with AsyncExitStack() as stack:
@@ -95,6 +106,7 @@ async def test_each_further_loss_has_the_predicted_effect(monkeypatch: pytest.Mo
             expected = {at for pair in impacts.items() for at in expect_outages(*pair)}
             await Doctor(cluster.seeds).until(lambda now, at=expected: list_outages(now) == at)
             await eventually(partial(can_read, db, carts["pr0", victim]))
+            await eventually(partial(can_write, db, carts["pr0", victim]))
             for table in TABLES:
                 outcome = await change_carts(db, table.name, carts[table.name, victim], TIMEOUT_MS)
                 assert outcome == expect_outcome(impacts[table.name])
