@@ -18,11 +18,16 @@ _MALLOPT_ARENA_LIMIT = -8
 """M_ARENA_MAX in glibc's malloc.h."""
 
 
+def count_needed_threads(cores: int) -> int:
+    """Return how many threads a node needs on a machine with this many cores."""
+    grpc_workers = min(max(cores, 4), 16)  # how gRPC sizes its pool
+    return FIXED_THREADS + grpc_workers
+
+
 def require_threads() -> None:
     """Raise CannotStart unless this process can start the threads of a node."""
     _limit_malloc_arenas()
-    grpc_workers = min(max(os.cpu_count() or 1, 4), 16)  # how gRPC sizes its pool
-    needed = FIXED_THREADS + grpc_workers
+    needed = count_needed_threads(os.cpu_count() or 1)
     release = threading.Event()
     started: list[threading.Thread] = []
     try:

@@ -3,6 +3,7 @@
 import os
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -15,7 +16,7 @@ from dynamo_node.api.grpc.server import GrpcOptions
 from dynamo_node.api.http.server import CONNECTIONS_MAX
 from dynamo_node.network.descriptors import RESERVED, ConnectionBudget, plan_connections
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.threads import require_threads
+from dynamo_node.runtime.threads import count_needed_threads, require_threads
 
 
 @given(st.integers(300, 5000), st.integers(1, 100), st.integers(1, 100_000))
@@ -80,3 +81,12 @@ def test_a_thread_limit_is_reported_at_startup(monkeypatch: pytest.MonkeyPatch) 
     with pytest.raises(CannotStart, match="only 5"):
         require_threads()
     assert not any(thread.is_alive() for thread in started)
+
+
+def test_the_manual_states_how_many_threads_a_node_needs() -> None:
+    fewest = count_needed_threads(cores=1)
+    most = count_needed_threads(cores=1024)
+    page = Path(__file__).parents[3] / "docs/reference/deployment.md"
+    text = " ".join(page.read_text().split())
+    assert (fewest, most) == (18, 30)
+    assert f"A node needs {fewest} to {most} threads" in text
