@@ -4,7 +4,7 @@ Invariant: as for an increment, the receipt gives every attempt the same outcome
 includes the removed value. The register keeps it for a while, unless the caller has read it. Once
 it is gone, a retry is refused as too old, and never removes another value.
 
-See design/strong-tables.md#increments.
+See design/strong-tables.md#receipts.
 """
 
 from typing import Final

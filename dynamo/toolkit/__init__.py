@@ -5,5 +5,5 @@ health/        collects the members' reports and diagnoses the cluster
 inputs/        reads the files that users give to the commands
 process/       child processes, signals, ports and files
 staleness/     the model that predicts a quorum's latency and stale reads
-terminal/      makes stored text safe to print
+terminal/      the commands' output and help; makes stored text safe to print
 """

@@ -1,1 +1,1 @@
-"""Small I/O-free utilities: timers, durations and a seeded RNG."""
+"""Small I/O-free utilities: timers, rate and concurrency limits, durations and a seeded RNG."""

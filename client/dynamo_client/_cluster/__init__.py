@@ -1,1 +1,1 @@
-"""Cluster discovery, connections, routing and request tracking."""
+"""Cluster discovery, connections, routing, failover, admission control and request tracking."""

@@ -1,4 +1,4 @@
-"""The entry point of the `dynamo` command."""
+"""The `dynamo` command. This module is its entry point."""
 
 import errno
 import os

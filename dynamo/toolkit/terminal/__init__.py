@@ -1,4 +1,4 @@
-"""Make stored or imported text safe to print on a terminal."""
+"""The commands' output and help. This module makes stored or imported text safe to print."""
 
 import re
 

@@ -1,1 +1,1 @@
-"""Connection management of a node: descriptor budget, address discovery and client relays."""
+"""A node's connections: limits on open files and buffers, TLS, address discovery and relays."""

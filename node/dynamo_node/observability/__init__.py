@@ -1,1 +1,1 @@
-"""Logs, Prometheus metrics and the health check."""
+"""Logs, Prometheus metrics, traces, the health check, and the data for `doctor` and `load`."""

@@ -1,1 +1,1 @@
-"""`dynamo-ddb import`: loads items and table definitions that were exported from DynamoDB."""
+"""Files in DynamoDB's export formats: `dynamo-ddb import`, and the exports and imports on S3."""
