@@ -7,7 +7,7 @@ from dynamo.toolkit.health.clones import check_clones
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.outages import READS, STRONG, Obstacle, check_tables
 from dynamo.toolkit.health.regions import list_states
-from dynamo.toolkit.health.removals import check_removals
+from dynamo.toolkit.health.removals import NEW_NODE, check_removals
 from dynamo.toolkit.health.workers import check_workers
 from dynamo.util.quantities import format_bytes, format_count, format_elapsed
 
@@ -70,7 +70,7 @@ def check_nodes(cluster: ClusterReport) -> Iterator[Finding]:
 
 
 def format_replacement(node: str) -> str:
-    return f"`dynamo member commit replace {node} NEW --address HOST:PORT`"
+    return f"`dynamo member commit replace {node} {NEW_NODE}`"
 
 
 def _list_awaited_sources(cluster: ClusterReport, node: str) -> list[str]:
@@ -92,7 +92,7 @@ def _describe_unreachable(cluster: ClusterReport, name: str) -> Finding:
             name,
         )
     replacement = (
-        f"If its host is gone for good, start a new node with `--join` and run "
+        f"If its host is gone for good, start a new or former node with `--join` and run "
         f"{format_replacement(name)}."
     )
     if name not in cluster.of_workers.rings.both[-1].names:
@@ -193,7 +193,7 @@ def _describe_replacement(cluster: ClusterReport, stopped: list[str], voteless: 
         steps.append(f"run `dynamo member force {' '.join(group_by_node(owners))}`")
     if staying:
         commands = ", ".join(map(format_replacement, staying))
-        steps.append(f"start a new node for each with `--join` and run {commands}")
+        steps.append(f"start a new or former node for each with `--join` and run {commands}")
     return f" If their hosts are gone for good, {'; then '.join(steps)}." if steps else ""
 
 

@@ -1,7 +1,10 @@
-"""The commands with which a cluster does without its unreachable nodes, and without a spare host.
+"""The commands with which a cluster does without its unreachable nodes, on the fewest hosts.
 
 Invariant: each command is accepted after those before it, so the target always has N nodes that
 hold data. A leaving or drained node is brought back only if the others are too few.
+
+If they are still too few, the commands add nodes. Those need not be spare hosts: a change that was
+under way may have removed a healthy node, which can join again.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -11,10 +14,13 @@ from dynamo.protocol import V_KEPT_LEAVERS
 from dynamo.ring.ring import Member, Ring
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.loss_summary import format_names
+from dynamo.util.quantities import format_count
+
+NEW_NODE = "NEW --address HOST:PORT"
 
 
 def check_removals(cluster: ClusterReport) -> Iterator[Finding]:
-    """Name the commands that remove the nodes that are down, where enough others remain."""
+    """Name the commands that remove the nodes that are down, unless each needs a successor."""
     workers = cluster.of_workers
     voteless = [name for name, status in workers.statuses() if status.waits_for_vote]
     if workers.blocks_changes([*workers.list_down(), *voteless]):
@@ -38,12 +44,20 @@ def check_removals(cluster: ClusterReport) -> Iterator[Finding]:
             removed += [at.node for at in members if at.node in down]
             commands += steps
     if removed:
-        listed = ", then ".join(f"`dynamo member {command}`" for command in commands)
-        yield Finding(
-            "note",
-            f"The other nodes can take over from {format_names(removed)}, without a spare host",
-            f"Only if those hosts are gone for good, run {listed}.",
-        )
+        yield _describe_takeover(removed, commands)
+
+
+def _describe_takeover(removed: Sequence[str], commands: Sequence[str]) -> Finding:
+    means = "without a spare host"
+    steps = "run " + ", then ".join(f"`dynamo member {command}`" for command in commands)
+    if added := sum(command.endswith(NEW_NODE) for command in commands):
+        means = f"with only {format_count(added, 'more host')}"
+        steps = f"start {format_count(added, 'new or former node')} with `--join`, and {steps}"
+    return Finding(
+        "note",
+        f"The other nodes can take over from {format_names(removed)}, {means}",
+        f"Only if those hosts are gone for good, {steps}.",
+    )
 
 
 def _list_sizes(ring: Ring) -> dict[str, int]:
@@ -81,10 +95,11 @@ def _list_steps(
     down: Collection[str],
     n: int,
 ) -> list[str]:
-    """Return the commands for one region; none if its reachable nodes are fewer than `n`."""
+    """Return the commands for one region; none if they would save no host."""
     dead = [at.node for at in sorted(members, key=lambda at: not at.weight) if at.node in down]
     missing = max(n - sum(at.weight > 0 and at.node not in down for at in members), 0)
-    if not dead or missing > min(len(reserves), len(dead)):
+    added = max(missing - len(reserves), 0)
+    if missing > len(dead) or added in (len(dead), n):
         return []
     steps = []
     for reserve in reserves[:missing]:
@@ -94,4 +109,6 @@ def _list_steps(
         address = cluster.nodes[reserve.node].address
         weight = "" if reserve.weight else " --weight 1"
         steps.append(f"commit replace {dead.pop(0)} {reserve.node} --address {address}{weight}")
+    for _ in range(added):
+        steps.append(f"commit replace {dead.pop(0)} {NEW_NODE}")
     return steps + [f"commit leave {node}" for node in dead]

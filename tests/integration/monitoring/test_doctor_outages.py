@@ -135,9 +135,11 @@ async def test_each_step_after_the_loss_of_two_hosts_names_the_next(
         undecided = await member_change.commit(db, "weight", ("n1", 2.0), None, wait=True)
         assert "n2 at" in undecided.notes[1]
         assert "dynamo doctor" in undecided.notes[-1]
-        await require_agreement(cluster, failing, "member force n2 n3`; then start a new node")
+        await require_agreement(
+            cluster, failing, "member force n2 n3`; then start a new or former node"
+        )
         await member_change.force(db, ["n2", "n3"], yes=True)
-        await require_agreement(cluster, failing, "for good, start a new node")
+        await require_agreement(cluster, failing, "for good, start a new or former node")
 
 
 async def test_nodes_that_cannot_reach_each_other(monkeypatch: pytest.MonkeyPatch) -> None:

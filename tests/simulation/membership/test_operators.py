@@ -47,6 +47,10 @@ def test_a_stream_that_was_drained_beside_a_silent_joiner_continues():
     OperatorScenario(611934).run()
 
 
+def test_a_node_that_a_forced_change_has_removed_takes_a_dead_ones_place():
+    OperatorScenario(615294).run()
+
+
 @pytest.mark.rotating(2)
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_breaks_its_property(name, monkeypatch, record_property):

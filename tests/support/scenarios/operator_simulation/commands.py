@@ -25,6 +25,8 @@ from dynamo_client.cli.member_plan import show_plan
 from scenarios.operator_simulation.properties import NOT_REPAIRED, WRONG_REMEDY, Properties, require
 
 TIMEOUT_MS = 1000
+TAKEOVER = "can take over"
+"""Marks the note that lists the commands for the fewest hosts."""
 
 
 class Operator:
@@ -33,13 +35,21 @@ class Operator:
         self.successors: set[str] = set()
         """The nodes that `doctor` has had the operator start, keep or refill."""
         self.has_spares = True
+        self._hosts = {*cluster.machines}
+        """The machines that the operator may use."""
         self._rng = cluster.world.rng("remedies")
+
+    def give_up_spares(self) -> None:
+        """From now on, use only the machines that are members now."""
+        self.has_spares = False
+        self._hosts = {*self._cluster.topology.members}
 
     def list_spares(self) -> list[str]:
         return [
             name
             for name, machine in self._cluster.machines.items()
-            if not (machine.is_dead or index_of(name) or name in self._cluster.topology.members)
+            if name in self._hosts
+            and not (machine.is_dead or index_of(name) or name in self._cluster.topology.members)
         ]
 
     def describe_node(self, name: str, weight: float = 1.0, host: str = "") -> NewNode:
@@ -99,19 +109,16 @@ class Operator:
         found = [at for check, at in findings if at.severity != "note" and check != "versions"]
         notes = [at for _, at in findings if at.severity == "note"]
         if not self.has_spares:
-            found = [at for at in notes if "without a spare" in at.problem] + found
+            found = [at for at in notes if TAKEOVER in at.problem] + found
         for _, finding in findings:  # Every ring here is the result of the operator's commits.
             is_undoing = re.search(r"commit (hosts \w+=|weight)", finding.remedy)
-            require(not is_undoing or "spare" in finding.problem, NOT_REPAIRED, str(finding))
+            require(not is_undoing or TAKEOVER in finding.problem, NOT_REPAIRED, str(finding))
         return [f"{at.problem}: {at.remedy}" for at in found if "table alter" not in at.remedy]
 
     async def follow(self, problems: list[str]) -> None:
         """Run the commands of the first problem that has any."""
         self._cluster.world.note(f"doctor: {problems}")
-        prescriptions = (re.findall(r"`dynamo member (?:commit )?(.+?)`", at) for at in problems)
-        if not self.has_spares:
-            prescriptions = ([words for words in at if "NEW" not in words] for at in prescriptions)
-        for words in next(filter(None, prescriptions), []):
+        for words in next(filter(None, map(self._list_commands, problems)), []):
             self._counts[f"prescribed commands: {words.split()[0]}"] += 1
             match words.split():
                 case ["force", *names]:
@@ -133,6 +140,15 @@ class Operator:
                     await self.commit(SetHosts(()))
                 case _:
                     raise AssertionError(f"unknown prescription {words}")
+
+    def _list_commands(self, problem: str) -> list[str]:
+        """Without spares, only a node that has left can be added, and only if `doctor` says so."""
+        commands = re.findall(r"`dynamo member (?:commit )?(.+?)`", problem)
+        added = sum("NEW" in words for words in commands)
+        former = self.list_spares() if "former node" in problem else []
+        if self.has_spares or added <= len(former):
+            return commands
+        return [words for words in commands if "NEW" not in words]
 
     async def _replace(self, dead: str) -> None:
         """Without a spare, the new host takes the dead node's name."""

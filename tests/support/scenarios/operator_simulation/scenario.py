@@ -283,7 +283,7 @@ class OperatorScenario:
         await self._settle()
         committed = self._cluster.topology
         if self._properties.has_enough_survivors() and self._choices.random() < 0.7:
-            self._operator.has_spares = False
+            self._operator.give_up_spares()
         for _ in range(DOCTOR_ROUNDS):
             if not (problems := await self._list_problems()):
                 break

@@ -14,7 +14,13 @@ from dynamo.membership.reconfiguration.change import RingChange, list_quorums
 from dynamo.membership.reconfiguration.commands import CommandContext, plan_command
 from dynamo.membership.reconfiguration.holders import find_last_copies
 from dynamo.membership.reconfiguration.paxos import Voter
-from dynamo.membership.topology import Topology, finish_change, is_valid_successor, with_schema
+from dynamo.membership.topology import (
+    Topology,
+    finish_change,
+    force_epoch,
+    is_valid_successor,
+    with_schema,
+)
 from dynamo.messages.admin.commands import (
     AddRegion,
     CancelChange,
@@ -85,6 +91,8 @@ def parse(words: str):
             return LeaveNode(name)
         case ["weight", name, weight]:
             return SetWeight(name, float(weight))
+        case ["replace", dead, "NEW", *_]:
+            return ReplaceNode(dead, describe("n7"))
         case ["replace", dead, name, *_]:
             return ReplaceNode(dead, describe(name))
     raise AssertionError(words)
@@ -108,7 +116,7 @@ def test_the_advice_leaves_a_target_of_survivors(size, staying, drained, n, w):
     joint = retarget(found(size, n, w), staying, drained)
     for dead in [*combinations(joint.members, 1), *combinations(joint.members, 2)]:
         survivors = {*joint.members}.difference(dead)
-        if len(survivors) < n or 2 * len(survivors & {*joint.ring.names}) <= size:
+        if 2 * len(survivors & {*joint.ring.names}) <= size:
             assert not list_advice(joint, dead)
             continue
         topology = joint
@@ -148,13 +156,28 @@ def test_a_refusal_names_a_cancel_only_if_it_is_accepted(dead):
 def test_older_nodes_are_not_asked_to_keep_a_leaver():
     joint = retarget(found(5), "1234")
     assert list_advice(joint, ["n2"], PROTOCOL_17) == ["leave n2"]
-    assert list_advice(joint, ["n2", "n3"], PROTOCOL_17) == []
+    assert list_advice(joint, ["n2", "n3"], PROTOCOL_17) == [
+        "replace n2 NEW --address HOST:PORT",
+        "leave n3",
+    ]
 
 
 def follow_advice(topology: Topology, dead) -> tuple[str, ...]:
     for words in list_advice(topology, dead):
         topology = commit(topology, parse(words), dead)
     return topology.rings.both[-1].names
+
+
+def test_one_added_node_suffices_after_a_forced_change_has_removed_the_leaver():
+    dead = ("n2", "n3")
+    joint = retarget(found(4), "1235")
+    forced = force_epoch(joint, frozenset(dead), Voter("n1", ""))
+    ended = finish_change(forced, {"n5": "first"})
+    assert follow_advice(ended, dead) == ("n1", "n5", "n7")
+
+
+def test_no_note_repeats_that_each_dead_node_needs_a_successor():
+    assert not list_advice(found(3), ["n2"])
 
 
 def test_a_change_that_takes_no_new_target_is_cancelled_first():
