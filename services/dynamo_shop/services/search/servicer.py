@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import re
 import secrets
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Sized
 from pathlib import Path
 from typing import NamedTuple
 
@@ -138,8 +138,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     async def GetIndexedProducts(
         self, request: search_pb2.GetIndexedProductsRequest, timeout_ms: float
     ) -> catalog_pb2.BatchGetProductsResponse:
-        if len(request.product_ids) > PAGE_MAX:
-            raise InvalidArgument("product_ids", f"give at most {PAGE_MAX} product_ids")
+        _check_product_count(request.product_ids)
         reader, response = self._get_reader(), catalog_pb2.BatchGetProductsResponse()
         for id in request.product_ids:
             if product := reader.find_product(hash_key(id)):
@@ -152,8 +151,7 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
     async def ListAlternatives(
         self, request: search_pb2.ListAlternativesRequest, timeout_ms: float
     ) -> search_pb2.Alternatives:
-        if len(request.product_ids) > PAGE_MAX:
-            raise InvalidArgument("product_ids", f"give at most {PAGE_MAX} product_ids")
+        _check_product_count(request.product_ids)
         reader = self._get_reader()
         ids = list(request.product_ids)
         if request.only_sold_out:
@@ -256,6 +254,11 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
             sold_out=key in self._signals.sold_out.keys,
             features=ranking.get_features(at) if is_for_training else (),
         )
+
+
+def _check_product_count(product_ids: Sized) -> None:
+    if len(product_ids) > PAGE_MAX:
+        raise InvalidArgument("product_ids", f"give at most {PAGE_MAX} product_ids")
 
 
 def _parse_words(field: str, text: str) -> tuple[str, ...]:
