@@ -12,6 +12,7 @@ from shop.walk import Walk
 from timing.virtual_loop import passing, run_virtually
 
 from dynamo_shop.domain.time_zones import format_document_date
+from dynamo_shop.services.order import invoices
 
 WEST = "Pacific/Pago_Pago"
 """The test's clock starts on 15 January 2027 at 08:00 UTC, which is still the 14th there."""
@@ -55,6 +56,29 @@ def test_documents_keep_their_dates_while_pages_follow_the_zone(tmp_path: Path) 
                 row = next(csv.DictReader(io.StringIO(file)))
                 assert (row["placed_at"][8:10], row["time_zone"]) == (day[:2], zone)
                 assert row["placed_at_utc"].startswith("2027-01-15 08:")
+
+    run_virtually(run())
+
+
+@pytest.mark.slow
+def test_a_credit_note_from_a_rollback_keeps_all_its_dates_in_utc(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger", []) as shop:
+            sam = await Shopper(shop).register("sam", "staff seller")
+            state = Walk(shop, [], sam, sam)
+            await state.fill(1)
+            await set_time_zone(shop, WEST)
+            id = (await state.paid())["order_id"]
+            await shop.call("order.IssueInvoice", order_id=id)
+            monkeypatch.setattr(invoices, "find_date", lambda *_: "")  # as release 0.9.0
+            await sam.open(f"/orders/{id}")
+            await sam.submit("/cancel")
+            await passing(60)
+            (note,) = (await sam.open(f"/orders/{id}")).find_links(f"/orders/{id}/credit")
+            text = (await sam.open(note)).text
+            assert (text.count("14 Jan 2027"), text.count("15 Jan 2027")) == (0, 3)
 
     run_virtually(run())
 
