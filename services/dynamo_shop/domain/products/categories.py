@@ -4,8 +4,10 @@ A product has a flat list of categories: `Clothing > Hoodies` puts it into both.
 promotion, tax rate or search is one category or such a path, which requires all of its levels.
 
 The flat list of `Men > Watches, Women > Sale` would also meet `Men > Sale`. Where paths keep two
-categories apart like this, the list therefore ends with the paths themselves. They are part of the
-list so that every release stores, merges and passes them on with it.
+categories apart like this, the list therefore ends with the paths themselves, such as
+`(path) Men > Watches`. They are part of the list so that every release stores, merges and passes
+them on with it. The prefix tells them from categories whose own names contain `>`, which keep
+nothing apart.
 """
 
 import re
@@ -18,6 +20,7 @@ from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 CATEGORIES_MAX = 32
 """Per product, with its paths."""
 
+_PATH = "(path) "
 _NAME = re.compile(r"(?:\\[\\,>|;]|[^,>|;])+")
 _CONDITION = re.compile(r"(?:\\[\\,>|;]|[^,|;])+")
 
@@ -40,7 +43,8 @@ def split_categories(text: str) -> list[str]:
     paths = (
         _split(_NAME, each) for each in _CONDITION.findall(unicodedata.normalize("NFKC", text))
     )
-    with_paths = [*dict.fromkeys([*names, *(" > ".join(each) for each in paths if len(each) > 1)])]
+    entries = [_PATH + " > ".join(each) for each in paths if len(each) > 1]
+    with_paths = [*dict.fromkeys([*names, *entries])]
     is_needed = len(with_paths) > len(names) + 1 and list_separate_pairs(
         {*map(fold_category, with_paths)}
     )
@@ -49,13 +53,12 @@ def split_categories(text: str) -> list[str]:
 
 def drop_paths(categories: Sequence[str]) -> list[str]:
     """Return a product's categories without the paths that follow them."""
-    paths = _select_paths({*map(fold_category, categories)})
-    return [each for each in categories if fold_category(each) not in paths]
+    return [each for each in categories if not _is_path(each)]
 
 
 def list_separate_pairs(categories: Set[str]) -> set[tuple[str, str]]:
     """Return the sorted pairs of folded categories that are in paths, but never in the same one."""
-    paths = [{*list_levels(each)} for each in _select_paths(categories)]
+    paths = [{*list_levels(each.removeprefix(_PATH))} for each in categories if _is_path(each)]
     pairs = combinations(sorted(set[str]().union(*paths)), 2)
     return {pair for pair in pairs if not any(path.issuperset(pair) for path in paths)}
 
@@ -89,10 +92,8 @@ def meets_condition(categories: Set[str], condition: str) -> bool:
     return list_separate_pairs(categories).isdisjoint(list_level_pairs(condition))
 
 
-def _select_paths(categories: Set[str]) -> set[str]:
-    """A name with `>` is a path only if its levels are categories too, and another path exists."""
-    paths = {each for each in categories if " > " in each and categories >= {*list_levels(each)}}
-    return paths if len(paths) > 1 else set()
+def _is_path(entry: str) -> bool:
+    return entry.startswith(_PATH) and " > " in entry
 
 
 def _split(pattern: re.Pattern[str], text: str) -> list[str]:
@@ -111,7 +112,7 @@ def join_categories(names: Iterable[str]) -> str:
 def format_categories(categories: Sequence[str]) -> str:
     """Like `join_categories`, for a product's list: paths are written as paths."""
     names = drop_paths(categories)
-    paths = [each.split(" > ") for each in categories if each not in names]
+    paths = [each.removeprefix(_PATH).split(" > ") for each in categories if _is_path(each)]
     texts = [" > ".join(map(_escape, path)) for path in paths]
     loose = [_escape(name) for name in names if not any(name in path for path in paths)]
     for parts in ([*texts, *loose], [*loose, *texts], [*map(_escape, names), *texts]):

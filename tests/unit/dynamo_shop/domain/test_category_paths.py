@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from shop.budget import metered_shop
 from shop.catalog import product
@@ -33,6 +33,19 @@ IS_MENS_SALE = {
 def test_the_levels_of_a_condition_are_in_one_path(text: str, expected: bool) -> None:
     categories = {*map(fold_category, split_categories(text))}
     assert meets_condition(categories, "men > sale") == expected
+
+
+NAMES = ["Men", "Sale", "Watches", "Women", "Men > Watches", "Women > Sale", "Sale > Watches"]
+
+
+@example(NAMES[:6], "Men > Sale")
+@given(st.lists(st.sampled_from(NAMES), unique=True), st.sampled_from([*NAMES, "Men > Sale"]))
+def test_stored_names_keep_no_categories_apart(names: list[str], condition: str) -> None:
+    """Release 0.9.0 stored only names, and this is its rule."""
+    expected = condition in names or {*condition.split(" > ")} <= {*names}
+    assert meets_condition({*map(fold_category, names)}, fold_category(condition)) == expected
+    assert drop_paths(names) == names
+    assert split_categories(format_categories(names)) == names
 
 
 def test_magento_keeps_its_paths() -> None:
