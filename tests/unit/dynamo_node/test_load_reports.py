@@ -4,7 +4,8 @@ import asyncio
 import json
 import ssl
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -80,6 +81,15 @@ async def run_cli(cluster: SecureCluster, *words: str) -> Any:
     options = ["--seeds", cluster.seeds, "--timeout-ms", "15000", "--tls-ca", str(files.ca)]
     options += ["--tls-cert", str(files.cert)]
     return await asyncio.to_thread(CliRunner().invoke, app, [*options, *words])
+
+
+@contextmanager
+def log_every_request(cluster: LocalCluster) -> Iterator[None]:
+    """On a fast machine, a request may not even reach the lowest limit that a client can set."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name in cluster.names:
+            patch.setattr(cluster.node(name).kernel.state.load, "slow_ms", 0.0)
+        yield
 
 
 def login(cluster: SecureCluster, user: str) -> ssl.SSLContext:
@@ -191,20 +201,14 @@ async def test_readers_see_only_their_keys(cluster: SecureCluster, console: Cons
     await db.create_table("notes", w=3)
     info = await db.transactions.create_table("people", indexes=[Index("by-city", "city")])
     await cluster.add_user("bob", ("read", "notes", "bob"), ("read", "people", "bob"))
-    await db.configure_log(slow_ms=1)
-    for table in db.table("notes"), db.transactions.table(info):
-        for key in ("bob" + MARKUP, "secret") * 8:
-            await table.put(key, {"city": "Oslo"})
+    for key in ("bob" + MARKUP, "secret") * 8:
+        await db.transactions.table(info).put(key, {"city": "Oslo"})
     async for _ in db.transactions.table(info).query_index("by-city", "Oslo"):
         pass
-    for _ in range(100):  # On a fast machine, few single puts take a millisecond.
-        everything = await fetch(db)
-        if all(name in repr(everything.slow) for name in ("bob<img", "secret")):
-            break
-        people = db.transactions.table(info)
-        await asyncio.gather(
-            *(people.put(key, {"city": "Oslo"}) for key in ("bob" + MARKUP, "secret") * 4)
-        )
+    with log_every_request(cluster):
+        for key in ("bob" + MARKUP, "secret") * 8:
+            await db.table("notes").put(key, {"city": "Oslo"})
+    everything = await fetch(db)
     assert "secret" in repr(everything.slow)
     assert everything.tables["people"].queries_per_s > 0
     async with cluster.connect("bob") as bob:
@@ -214,7 +218,6 @@ async def test_readers_see_only_their_keys(cluster: SecureCluster, console: Cons
             await bob.load_report("cart")
         with pytest.raises(PermissionDenied):
             await bob.configure_log(level="debug")
-    await db.configure_log(slow_ms=100)
     assert report.tables.keys() == {"notes", "people"}
     for load in report.tables.values():
         assert {each.key for each in load.hottest + load.largest} == {f"bob{MARKUP}".encode()}
@@ -269,6 +272,12 @@ async def test_the_log_level_changes_without_a_restart(
         assert (await run_cli(cluster, "log", *words)).exit_code == 2
 
 
+async def test_the_limit_for_slow_requests_changes_without_a_restart() -> None:
+    async with LocalCluster(1) as cluster, connect(cluster.seeds, timeout_ms=15_000) as db:
+        await db.configure_log(slow_ms=7)
+        assert cluster.node("n1").kernel.state.load.slow_ms == 7
+
+
 async def test_bad_arguments(cluster: SecureCluster) -> None:
     for options in {"seconds": 1}, {"seconds": 2.5}, {"wait_s": -1}, {"table": 5}:
         with pytest.raises(InvalidRequest):
@@ -290,9 +299,11 @@ async def test_keys_stay_in_their_regions() -> None:
     async with LocalCluster(1, regions="eu,us") as cluster:
         async with connect(cluster.seeds, regions="eu", timeout_ms=15_000) as eu:
             await eu.create_table("cards", regions={"eu": 1})
-            await eu.configure_log(slow_ms=1)
-            await eu.table("cards").batch_put([(f"canary{number}", 1) for number in range(100)])
-            assert "canary" in repr((await fetch(eu)).tables["cards"].largest)
+            with log_every_request(cluster):
+                await eu.table("cards").batch_put([(f"canary{n}", 1) for n in range(100)])
+            report = await fetch(eu)
+            assert "canary" in repr(report.tables["cards"].largest)
+            assert "canary" in repr(report.slow)
         async with connect(cluster.seeds, regions="us", timeout_ms=15_000) as us:
             report = await fetch(us)
     assert report.tables["cards"].items == 100
