@@ -1,12 +1,12 @@
-"""The overload retry policy shared by the Python client and the gRPC API.
+"""The backoff after an overload, shared by the Python client and the gRPC API.
 
 See design/requests.md#overload.
 """
 
 from typing import Final
 
-from dynamo.errors import Code, Failure, Unavailable
-from dynamo.ports import DISK_FULL, MEMORY_FULL
+from dynamo.errors import Unavailable
+from dynamo.ports import DISK_FULL
 from dynamo.reasons import Reason
 
 BACKOFF_MS_MIN: Final = 20.0
@@ -15,20 +15,6 @@ BACKOFF_MS_MAX: Final = 400.0
 
 _GOLDEN_RATIO: Final = 0.618034
 """Its multiples modulo 1 are evenly spread, which gives jitter without a random source."""
-
-
-def is_transient_overload(failure: Failure) -> bool:
-    """Return whether the failure clears by itself once the nodes catch up.
-
-    A full disk does not. A full memtable at a replica is reported as a missed quorum.
-    """
-    if failure.code == Code.OVERLOADED:
-        return failure.reason is not Reason.DISK_FULL
-    if failure.code == Code.RATE_LIMITED:
-        return True
-    return failure.code == Code.QUORUM_NOT_REACHED and any(
-        cause == MEMORY_FULL for _, cause in failure.causes
-    )
 
 
 def is_disk_full(error: BaseException) -> bool:

@@ -18,8 +18,8 @@ from dynamo.messages.strong import StrongExpire, StrongIncrement, StrongPop, Str
 from dynamo.model.types import NodeId
 from dynamo.operations.refusals import (
     CUT_OFF,
+    NO_QUORUM,
     NOT_SERVING,
-    UNAVAILABLE,
     WRONG_RING,
     Then,
     find_rule,
@@ -98,9 +98,9 @@ class Attempts:
         self.failure = failure
         self._open |= failure.unknown
         rule = find_rule(failure)
-        if failure.code == Code.WRONG_RING:
+        if rule is WRONG_RING:
             self._is_ring_changing = True
-        elif failure.code == Code.QUORUM_NOT_REACHED and rule is UNAVAILABLE:
+        elif rule is NO_QUORUM:
             if self._is_ring_changing:
                 rule, self._is_ring_changing = WRONG_RING, bool(others)
             elif any(name in others for name, _ in failure.causes):

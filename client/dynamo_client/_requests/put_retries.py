@@ -15,7 +15,7 @@ from dynamo.messages.kv import MERGEABLE_PUT, PUT
 from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
 from dynamo.model.keys import item_key
 from dynamo.model.types import OperationId
-from dynamo.operations.overload import is_transient_overload
+from dynamo.operations.refusals import is_transient_overload
 from dynamo.operations.retries import keep_open
 from dynamo.protocol import V_MERGEABLE_PUTS
 from dynamo.records.operation_token import encode_operation

@@ -27,7 +27,7 @@ from dynamo_client.sync.transactional import TransactionalTable
 from dynamo_client.table import Key
 from dynamo_client.transactions import manager, optimistic
 from dynamo_client.transactions import table as asynchronous
-from dynamo_client.transactions.attempts import Attempts
+from dynamo_client.transactions.attempts import TransactionAttempts
 from dynamo_client.transactions.direct_grants import Conversion
 from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
 
@@ -66,7 +66,7 @@ class Transaction:
         self,
         connector: Connector,
         timeout_ms: float | None = None,
-        attempts: Attempts | None = None,
+        attempts: TransactionAttempts | None = None,
     ) -> None:
         self._connector = connector
         self._buffer = optimistic.Transaction(timeout_ms, attempts=attempts)

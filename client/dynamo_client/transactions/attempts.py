@@ -12,7 +12,7 @@ from dynamo.transactions.storage.port import Store
 from dynamo_client._requests.contention.contender import Contender, ContentionHistory, ItemName
 
 
-class Attempts:
+class TransactionAttempts:
     """Items are named by their transactional table. Without a `history`, nothing queues."""
 
     def __init__(self, store: Store, history: ContentionHistory | None, deadline_ms: float) -> None:

@@ -46,7 +46,7 @@ from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.security import AccessLevel, Security
 from dynamo_client.table import Key
-from dynamo_client.transactions.attempts import Attempts
+from dynamo_client.transactions.attempts import TransactionAttempts
 from dynamo_client.transactions.direct_grants import (
     Conversion,
     Grant,
@@ -638,8 +638,10 @@ class Transactions:
         end_ms = self._start(TABLE_CHANGE_MS) if deadline_ms is None else deadline_ms
         return run_deferred(request, lambda: self._latest_engine.store.now_ms() >= end_ms)
 
-    def _begin_attempts(self, timeout_ms: float | None) -> Attempts:
-        return Attempts(self._latest_engine.store, self._contention, self._start(timeout_ms))
+    def _begin_attempts(self, timeout_ms: float | None) -> TransactionAttempts:
+        return TransactionAttempts(
+            self._latest_engine.store, self._contention, self._start(timeout_ms)
+        )
 
 
 def _covers_log(grants: Iterable[dict[str, Any]], table: str, name: str) -> bool:

@@ -15,7 +15,7 @@ from dynamo_client._requests.codec_checks import check_codec
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.codecs import MSGPACK, Codec, decode_value, encode_value
 from dynamo_client.table import Key
-from dynamo_client.transactions.attempts import Attempts
+from dynamo_client.transactions.attempts import TransactionAttempts
 from dynamo_client.transactions.conversion import TransactionConversion
 from dynamo_client.transactions.table import TransactionalTable, require_value
 
@@ -66,7 +66,7 @@ class Transaction:
         self,
         timeout_ms: float | None = None,
         transactions: "lazy.Transactions | None" = None,
-        attempts: Attempts | None = None,
+        attempts: TransactionAttempts | None = None,
     ) -> None:
         self._attempts = attempts
         self._conflicted: _Name | None = None

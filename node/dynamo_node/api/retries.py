@@ -1,7 +1,7 @@
 """Retry requests of the node's own API after a ring change, a lost owner or an overload.
 
-Retries keep the operation id, so a write is applied once. If any attempt may have been applied, a
-final failure reports the outcome as unknown.
+`dynamo.operations.refusals` has the policy. Retries keep the operation id, so a write is applied
+once. If any attempt may have been applied, a final failure reports the outcome as unknown.
 """
 
 import asyncio
@@ -9,13 +9,12 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any
 
-from dynamo.errors import Code
 from dynamo.messages.batch import BatchGet, BatchPut, BatchResponse
 from dynamo.messages.kv import Failed, failure_of
 from dynamo.messages.stream import Watch
-from dynamo.operations.overload import OverloadBackoff, is_transient_overload
+from dynamo.operations.overload import OverloadBackoff
+from dynamo.operations.refusals import find_rule, is_transient_overload
 from dynamo.operations.retries import keep_open, mark_retry
-from dynamo.reasons import Reason
 from dynamo_node.api.node_api import Request, Response
 
 RETRY_MS = 20
@@ -51,10 +50,10 @@ class _Retries:
         while True:
             answer = await self._send_once(message, max(self._left_ms(), 1))
             response: Response = keep_open(answer, is_open)
-            if not isinstance(response, Failed):
+            if not isinstance(response, Failed) or not _is_retried(response):
                 return response
             # Watches hold their slots indefinitely, so waiting for one is pointless.
-            is_final = isinstance(message, Watch) and not _is_misrouted(response)
+            is_final = isinstance(message, Watch) and is_transient_overload(failure_of(response))
             if is_final or not await self._back_off(response):
                 return response
             is_open = response.unknown
@@ -66,11 +65,7 @@ class _Retries:
         """Send the items whose failure is transient again, as a smaller batch."""
         results: list[Any] = list(done.answers)
         while True:
-            pending = [
-                index
-                for index, result in enumerate(results)
-                if _is_overload(result) or _is_misrouted(result)
-            ]
+            pending = [index for index, result in enumerate(results) if _is_retried(result)]
             if not pending or not await self._back_off(results[pending[0]]):
                 return done._replace(answers=tuple(results))
             if isinstance(batch, BatchGet):
@@ -89,12 +84,13 @@ class _Retries:
                 results[index] = keep_open(result, results[index].unknown)
 
     async def _back_off(self, response: Failed) -> bool:
-        """Sleep before a retry; return False at once if a retry cannot help."""
-        if _is_misrouted(response) and self._left_ms() > RETRY_MS:
-            await asyncio.sleep(RETRY_MS / 1000)
-            return True
-        pause_ms = self._backoff.next_pause_ms(response.retry_after_ms, self._left_ms())
-        if pause_ms is None or not _is_overload(response):
+        """Sleep before a retry; return False at once if none fits before the deadline."""
+        left_ms = self._left_ms()
+        if is_transient_overload(failure_of(response)):
+            pause_ms = self._backoff.next_pause_ms(response.retry_after_ms, left_ms)
+        else:
+            pause_ms = RETRY_MS if left_ms > RETRY_MS else None
+        if pause_ms is None:
             return False
         await asyncio.sleep(pause_ms / 1000)
         return True
@@ -103,17 +99,5 @@ class _Retries:
         return int((self._until_s - self._now_s()) * 1000)
 
 
-def _is_misrouted(response: object) -> bool:
-    """Return whether another attempt would go to other nodes."""
-    if not isinstance(response, Failed):
-        return False
-    if response.code == Code.NOT_SERVING:
-        return failure_of(response).reason is Reason.OWNER_SILENT
-    return response.code == Code.WRONG_RING
-
-
-def _is_overload(response: object) -> bool:
-    """A rate-limited caller waits by itself, or it would hold the call slots of the others."""
-    if not isinstance(response, Failed) or response.code == Code.RATE_LIMITED:
-        return False
-    return is_transient_overload(failure_of(response))
+def _is_retried(response: object) -> bool:
+    return isinstance(response, Failed) and find_rule(failure_of(response)).node_retries

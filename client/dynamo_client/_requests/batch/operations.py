@@ -32,7 +32,8 @@ from dynamo.messages.registry import parse
 from dynamo.model.types import TableId
 from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.capacity import Capacity
-from dynamo.operations.overload import OverloadBackoff, is_transient_overload
+from dynamo.operations.overload import OverloadBackoff
+from dynamo.operations.refusals import DISK_FULL, Batch, Then, find_rule
 from dynamo.operations.retries import MARGIN_MS, keep_open, mark_retry
 from dynamo.records.restamping import may_restamp
 from dynamo.util.tuples import has_types
@@ -387,9 +388,10 @@ class BatchOperations(Operations):
             self._take_contexts(puts, [at], results)
 
     def _can_fail_over(self, place: ItemLocation, failure: Failure) -> bool:
-        """Whether a coordinator was lost or silent, or is full while another one may have room."""
-        if failure.code is not Code.OVERLOADED:
-            return failure.code in (Code.NOT_SERVING, Code.DEADLINE_EXCEEDED)
+        """Whether a write goes to another coordinator with the rest of its batch."""
+        batch = find_rule(failure).batch
+        if batch is not Batch.TOGETHER_IF_ROOM:
+            return batch is Batch.TOGETHER
         owners = self.router.owners(place.partition, place.table.serving)
         now_ms = self._calls.now_ms()
         return any(peer.link is not None and not peer.rejects_writes(now_ms) for peer in owners)
@@ -426,10 +428,11 @@ class BatchOperations(Operations):
         place, deadline_ms = puts.places.at(at), puts.deadline_ms
         _, _, covered, payload, operation, _, _ = puts.items[at]
         is_final = not failure.unknown and issubclass(ERRORS[failure.code], InvalidRequest)
-        is_overloaded = is_transient_overload(failure)
+        rule = find_rule(failure)
+        is_overloaded = rule.then is Then.WAIT_FOR_BUDGET
         if is_overloaded:
             is_final = not await self._wait_to_retry(OverloadBackoff(at), deadline_ms)
-        elif failure.code is Code.OVERLOADED:
+        elif rule is DISK_FULL:
             # Skipping a full disk adds no load, so it needs no retry budget.
             is_final = not (self._can_fail_over(place, failure) or self._calls.retries.spend())
         has_grace = failure.unknown and self.router.has_embedded_store()
