@@ -12,7 +12,7 @@ The core passes errors as `Failure` values; clients and API servers turn them in
 
 from enum import IntEnum
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dynamo.reasons import Reason, parse_reason, parse_required_stamp
 
@@ -242,6 +242,10 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
     PERMISSION_DENIED = 17
     RATE_LIMITED = 18
+
+
+UNREACHABLE: Final = "unreachable"
+"""A failure's cause for a node to which the coordinator has no link. Clients compare it."""
 
 
 class Failure(NamedTuple):

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
+from dynamo.errors import UNREACHABLE as UNREACHABLE
 from dynamo.errors import Code, Failure
 from dynamo.ports import BEHIND, UNKNOWN_TABLE
 from dynamo.reasons import Reason
 
-UNREACHABLE: Final = "unreachable"
 TIMED_OUT: Final = "no answer in time"
 UNEXPECTED_SAME: Final = "reported a match although no digest was sent"
 EPOCH_MISMATCH: Final = (BEHIND, UNKNOWN_TABLE)

@@ -1,7 +1,7 @@
 """What a caller does after each kind of refusal by a coordinator, and what that costs.
 
-Leaving a node is always free, because a round asks each owner only once. Only a further round is
-charged to the retry budget. A lost connection is left too, and awaited if it was the last one.
+Leaving a node is always free, because a round asks each owner only once. Only a further round can
+be charged to the retry budget. A lost connection is left too, and awaited if it was the last one.
 
 The client's single requests, its batches and a node's own API all take their policy from here.
 """
@@ -90,10 +90,14 @@ OWNER_SILENT: Final = NOT_SERVING._replace(node_retries=True)
 CORRUPT: Final = Rule(leaves=True, then=Then.FAIL)
 
 NO_QUORUM: Final = Rule(leaves=False, then=Then.FAIL, probes=True, leaves_non_owner=True)
-"""The node missed its quorum, and the rule below does not apply."""
+"""The node missed its quorum, and neither rule below applies."""
 
 CUT_OFF: Final = NO_QUORUM._replace(leaves=True)
-"""The node missed its quorum without an untried owner that the client can reach."""
+"""The node missed its quorum without an owner that the client can reach, perhaps itself."""
+
+RECONNECTING: Final = CUT_OFF._replace(then=Then.WAIT_FREE)
+"""The last owner of a round had no link to one that the client can reach. That one may have just
+restarted, so the request gets one more round."""
 
 TIMED_OUT: Final = Rule(leaves=False, then=Then.FAIL, batch=Batch.TOGETHER, probes=True)
 

@@ -11,7 +11,7 @@ marked and its failures are `unknown`. Callers without `Attempts` use `mark_retr
 from enum import IntEnum
 from typing import Any, Final
 
-from dynamo.errors import Code, Failure
+from dynamo.errors import UNREACHABLE, Code, Failure
 from dynamo.messages.batch import BatchPut, BatchResponse
 from dynamo.messages.kv import Failed, Put
 from dynamo.messages.strong import StrongExpire, StrongIncrement, StrongPop, StrongPut, StrongTouch
@@ -20,7 +20,9 @@ from dynamo.operations.refusals import (
     CUT_OFF,
     NO_QUORUM,
     NOT_SERVING,
+    RECONNECTING,
     WRONG_RING,
+    Rule,
     Then,
     find_rule,
 )
@@ -43,6 +45,7 @@ class Attempts:
     """The retry state of one request."""
 
     __slots__ = (
+        "_has_awaited_links",
         "_is_ring_changing",
         "_open",
         "causes",
@@ -66,6 +69,7 @@ class Attempts:
         self.rule = NOT_SERVING
         """The rule for that failure. Without one, no owner can be asked."""
         self._open = is_open
+        self._has_awaited_links = False
         self._is_ring_changing = False
         """If so, a missed quorum may only mean that a new owner is not yet linked to the others."""
 
@@ -101,16 +105,26 @@ class Attempts:
         if rule is WRONG_RING:
             self._is_ring_changing = True
         elif rule is NO_QUORUM:
-            if self._is_ring_changing:
-                rule, self._is_ring_changing = WRONG_RING, bool(others)
-            elif any(name in others for name, _ in failure.causes):
-                rule = CUT_OFF
+            rule = self._explain_missed_quorum(failure, others)
         self.rule = rule
         if rule.leaves and others:
             return RetryStep.ELSEWHERE
         if rule.then is not Then.FAIL:
             return RetryStep.LATER
         return RetryStep.WAIT if self.pending else RetryStep.END
+
+    def _explain_missed_quorum(self, failure: Failure, others: list[NodeId]) -> Rule:
+        if self._is_ring_changing:
+            self._is_ring_changing = bool(others)
+            return WRONG_RING
+        reachable = others + self.tried
+        causes = [cause for name, cause in failure.causes if name in reachable]
+        if not causes:
+            return NO_QUORUM
+        if others or UNREACHABLE not in causes or self._has_awaited_links:
+            return CUT_OFF
+        self._has_awaited_links = True
+        return RECONNECTING
 
     def lost(self, node: NodeId, reason: str) -> RetryStep:
         """Record that the connection to `node` was lost with its pending attempt."""

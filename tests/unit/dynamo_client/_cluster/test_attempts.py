@@ -59,6 +59,25 @@ def test_missed_quorum_fails_over_to_a_reachable_owner() -> None:
     assert write(N1).refused(N1, failure, [N3]) is RetryStep.END
 
 
+def test_a_coordinator_that_cannot_count_itself_is_left() -> None:
+    failure = Failure(Code.QUORUM_NOT_REACHED, causes=(("n1", "rebuilding"), ("n3", "unreachable")))
+    assert write(N1).refused(N1, failure, [N2]) is RetryStep.ELSEWHERE
+    assert write(N1).refused(N1, failure, []) is RetryStep.END
+
+
+def test_owners_that_cannot_reach_each_other_get_one_more_round() -> None:
+    """One of them may have just restarted."""
+    without_n1 = Failure(Code.QUORUM_NOT_REACHED, causes=(("n1", "unreachable"),))
+    without_n2 = Failure(Code.QUORUM_NOT_REACHED, causes=(("n2", "unreachable"),))
+    attempts = write()
+    for last_step in RetryStep.LATER, RetryStep.END:
+        attempts.tried.clear()
+        attempts.sent(N1)
+        assert attempts.refused(N1, without_n2, [N2]) is RetryStep.ELSEWHERE
+        attempts.sent(N2)
+        assert attempts.refused(N2, without_n1, []) is last_step
+
+
 def test_losing_a_node_from_an_earlier_round_fails_over() -> None:
     attempts = write(N1, N2)
     attempts.refused(N2, Failure(Code.OVERLOADED), [])
