@@ -1,6 +1,7 @@
 """Where the messages that read or write items keep their table, keys and values.
 
 The functions take unparsed messages, and raise one of MALFORMED if a message is invalid.
+Add a new kind of request to LAYOUTS, and to OPERATIONS so that load reports count it.
 """
 
 from typing import Any, Final

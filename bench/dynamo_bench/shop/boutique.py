@@ -3,7 +3,7 @@
     home ─▶ product ─▶ add (once or twice) ─▶ cart ─▶ checkout
 
 Uses only the `hipstershop` API and, like that front end, never retries. A response that a page
-could not display counts as an error.
+could not display counts as an error, and so does an order that differs from its cart page.
 """
 
 import asyncio

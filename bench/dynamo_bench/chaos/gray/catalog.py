@@ -1,4 +1,28 @@
-"""The faults of a gray-failure run, and what each needs."""
+"""The faults of a gray-failure run, and what each needs. The sick node is n2.
+
+    restart, kill      SIGTERM and an immediate start; SIGKILL
+    freeze, stutter    SIGSTOP, throughout or in turns of 200 ms
+    disk-slow          each sync takes 300 ms
+    disk-hung          no sync returns
+    disk-failing       each sync fails with EIO
+    loss               10 % of its packets are dropped, in both directions
+    one-way            its packets to its peers are dropped
+    one-peer           it is cut off from n1
+    no-peers           it is cut off from all its peers
+    no-clients         it is cut off from the clients and the gateway
+    clock-ahead        its wall clock is ten minutes ahead; `clock-behind` is the opposite
+
+With the suffix `+table`, `+user` or `+ring`, an administrator creates a table or a user, or adds a
+node, two seconds into the fault. `+user` runs last, on a secured cluster.
+
+In the other faults, another client misbehaves:
+
+    bulk, scan         it sends batches, or scans
+    hot-key            it writes a single strong item
+    large-values       it writes values of 1 MB
+    siblings           it writes without a context
+    overload           it measures the capacity for strong puts, and then sends three times as many
+"""
 
 import shutil
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """`dynamo-bench recovery`: the cost and the precision of point-in-time recovery.
 
 One cluster takes puts with and without an archiver in turn. The archiver encrypts, and shares the
-machine.
+machine. It costs most at its start, while the nodes allocate memory and log segments.
 """
 
 import asyncio

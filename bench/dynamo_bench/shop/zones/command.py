@@ -23,7 +23,11 @@ def shop_growth(
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
-    """Measure the cost of a purchase as nodes and shop processes are added."""
+    """Measure the cost of a purchase as nodes and shop processes are added.
+
+    All processes share this machine, so it does not show the throughput of more machines. With one
+    node, each item has only one replica.
+    """
     log, results = create_step_logger(), list[ShopCosts]()
     for size in parse_sizes(nodes, 1, NODES_MAX, "--nodes"):
         log(f"{size} nodes and shop processes")

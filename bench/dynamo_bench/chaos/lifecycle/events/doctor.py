@@ -14,6 +14,7 @@ ANY_VERDICT = (0, 1, 5)
 
 
 async def predict_loss(scenario: Scenario, rng: Random) -> str:
+    """Kill a node. Once restarted, it must fetch the strong items that it missed without a read."""
     cluster, name = scenario.cluster, rng.choice(scenario.cluster.members)
     replicas = await fetch_n(scenario)
     losses = (await cluster.operator.run("doctor", statuses=ANY_VERDICT)).get("losses", [])

@@ -26,6 +26,7 @@ SKEW_S = 0.5
 
 
 async def restore_to_a_time(scenario: Scenario, rng: Random) -> str:
+    """Archive while the cluster grows or a node is killed, and restore tables to a time in that."""
     cluster = scenario.cluster
     can_grow = len(cluster.members) < len(NAMES)
     kills = (

@@ -24,6 +24,7 @@ SESSION_S = QUICK_GC["tombstone_age_ms"] / 1000 / 2
 
 
 async def revert_disk(scenario: Scenario, rng: Random) -> str:
+    """Afterwards, each node's own store must have the later writes and no deleted value."""
     renewal = asyncio.create_task(_renew_sessions(scenario))
     try:
         return await _revert_after_collection(scenario, rng)

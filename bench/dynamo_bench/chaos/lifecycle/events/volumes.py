@@ -19,6 +19,7 @@ LOCKS, LATER = "locks", "later"
 
 
 async def restore_volumes(scenario: Scenario, rng: Random) -> str:
+    """A lock's next fencing token must exceed those that were issued after the snapshots."""
     cluster, apart_s = scenario.cluster, rng.choice(APART_S)
     admin, nodes = cluster.admin, [cluster.nodes[name] for name in cluster.members]
     await admin.create_table(LOCKS, conflict_rule="strong")
