@@ -12,7 +12,8 @@ from timing.polling import pause
 
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, Unavailable, UnknownTable
 from dynamo.transactions.field_samples import SAMPLE_ITEMS
-from dynamo.transactions.storage.port import ABSENT, Segment, Slot, SortRange, Stored
+from dynamo.transactions.storage.port import ABSENT, Segment, Slot, SortRange, Stored, Swap
+from dynamo.transactions.storage.retrying import RetryingStore
 from dynamo_client import Field, Index, connect
 from dynamo_client.transactions.manager import Transactions
 from dynamo_node import LocalCluster
@@ -211,7 +212,10 @@ async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatc
         Failure(Code.DEADLINE_EXCEEDED, unknown=True),
     ],
 )
-async def test_a_failed_swap_frees_its_payload_without_the_collector(store, monkeypatch, failure):
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_a_failed_swap_frees_its_payload_without_the_collector(
+    store, monkeypatch, failure, is_batch
+):
     class Payload:
         pass
 
@@ -220,13 +224,18 @@ async def test_a_failed_swap_frees_its_payload_without_the_collector(store, monk
 
     monkeypatch.setattr(type(store), "_swap_once", fail)
     monkeypatch.setattr(type(store), "_look_up_outcome", fail)
+    monkeypatch.setattr(type(store), "_swap_all_once", RetryingStore._swap_all_once)
     payload = Payload()
     reference = weakref.ref(payload)
     gc.disable()
     try:
         with suppress(DynamoError):
-            await store.swap(Slot(1, b"k"), payload, 0, store.now_ms() + 100)
+            if is_batch:
+                await store.swap_all([Swap(Slot(1, b"k"), payload, 0)], store.now_ms() + 100)
+            else:
+                await store.swap(Slot(1, b"k"), payload, 0, store.now_ms() + 100)
         del payload
+        await asyncio.sleep(0)  # The callback that resumed this task refers to the results.
         assert reference() is None
     finally:
         gc.enable()
