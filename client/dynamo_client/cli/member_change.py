@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from msgspec import ValidationError, convert
 from msgspec.structs import replace
 
 from dynamo.errors import Code, DynamoError, Failure
@@ -18,8 +19,9 @@ from dynamo.messages.admin.commands import JoinNode, LeaveNode, ReplaceNode, Set
 from dynamo.messages.membership import UNCHANGED, AdminResponse
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node, node_of, one_per_node
-from dynamo.ring.joint import leaving
-from dynamo.toolkit.health.reports import fetch_report
+from dynamo.ring.joint import Rings, leaving
+from dynamo.toolkit.health.leavers import find_held_hints
+from dynamo.toolkit.health.reports import NodeStatus, fetch_report
 from dynamo_client.cli.member_outcome import is_applied
 from dynamo_client.cli.output import DONE, NOT_APPLIED, print_text
 from dynamo_client.cli.result import CommandResult
@@ -60,7 +62,7 @@ async def commit(
         if note:
             return CommandResult(NOT_APPLIED, report, [response.text], (note,))
         return CommandResult(DONE, {**report, "complete": True}, [response.text, COMPLETE])
-    notes = _format_unreachable(await _fetch_nodes(db))
+    notes = _format_unreachable(db, await _fetch_nodes(db))
     if action in REBALANCING_ACTIONS and (response.text != UNCHANGED or db.target()):
         notes.append("data is moving; follow it with `dynamo transfers --wait`")
     return CommandResult(DONE, report, [response.text], tuple(notes))
@@ -134,9 +136,19 @@ async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:
     return warnings
 
 
+def list_held_hints(db: Database, rings: Rings, nodes: dict[str, dict[str, Any]]) -> list[str]:
+    """Return why the nodes that leave `rings` may wait for their hints."""
+    try:
+        statuses = convert(nodes, dict[str, NodeStatus])
+    except ValidationError as error:  # a failed check must not fail the command
+        return [f"could not check the hints of leaving nodes: {error}"]
+    findings = find_held_hints(rings, db.view().tables.values(), statuses)
+    return [f"{each.problem}. {each.remedy}" for each in findings]
+
+
 async def _explain_undecided(db: Database) -> list[str]:
     try:
-        lines = _format_unreachable(await _fetch_nodes(db))
+        lines = _format_unreachable(db, await _fetch_nodes(db))
     except DynamoError:  # must not hide that the change may still be decided
         return []
     remedy = "a change needs a majority of the members; `dynamo doctor` says how to restore it"
@@ -277,7 +289,7 @@ async def transfers(db: Database, wait: bool) -> CommandResult:
         return CommandResult(DONE, report, [text])
     lines = [
         *_format_progress(change),
-        *_format_unreachable(nodes),
+        *_format_unreachable(db, nodes),
         *(
             f"  {name} has copied {node['copied']} of {node['of']}"
             for name, node in copying.items()
@@ -322,7 +334,7 @@ async def wait_for_completion(db: Database) -> int:
     with Progress(*columns, console=console, transient=True, disable=not is_terminal) as progress:
         bar = progress.add_task("moving partitions")
         while (change := _current_change(nodes := await _poll_nodes(db))) is not None:
-            unreachable = _format_unreachable(nodes)
+            unreachable = _format_unreachable(db, nodes)
             progress.update(
                 bar,
                 description=str(change["what"]).partition(" (")[0],
@@ -386,14 +398,15 @@ def _format_progress(change: dict[str, Any]) -> list[str]:
     ]
 
 
-def _format_unreachable(nodes: dict[str, dict[str, Any]]) -> list[str]:
-    """List the unreachable nodes, and the tables for which the change cannot do without them."""
+def _format_unreachable(db: Database, nodes: dict[str, dict[str, Any]]) -> list[str]:
+    """List the unreachable nodes, and why the change cannot do without them."""
     names = one_per_node(name for name, node in nodes.items() if node["state"] == "unreachable")
     change = _current_change(nodes) if any("ring_epoch" in at for at in nodes.values()) else None
+    blockers = [*(change or {}).get("blockers", []), *list_held_hints(db, db.view().rings, nodes)]
     return [
         f"  {name} at {nodes[name]['address']} cannot be reached: {nodes[name]['reason']}"
         for name in names
-    ] + [f"  {line}" for line in (change or {}).get("blockers", [])]
+    ] + [f"  {line}" for line in blockers]
 
 
 def _current_change(nodes: dict[str, dict[str, Any]]) -> dict[str, Any] | None:

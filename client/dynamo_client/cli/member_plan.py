@@ -18,7 +18,7 @@ from dynamo.toolkit.health.loss_summary import describe_loss, format_losses, for
 from dynamo.toolkit.health.losses import Loss, predict_losses
 from dynamo.toolkit.health.workers import merge_reports
 from dynamo_client.backups.restoring.restore_control import fetch_topology
-from dynamo_client.cli.member_change import list_candidates, warn_of_lost_copies
+from dynamo_client.cli.member_change import list_candidates, list_held_hints, warn_of_lost_copies
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
 from dynamo_client.cli.plan_streams import describe_endangered, name_endangered
@@ -28,14 +28,19 @@ from dynamo_client.database import Database
 
 async def fetch_view(db: Database) -> MemberView:
     """Ask every member. Raises Unavailable."""
-    nodes = (await db.status())["nodes"]
+    return _build_view(db, (await db.status())["nodes"])
+
+
+def _build_view(db: Database, nodes: dict[str, dict[str, Any]]) -> MemberView:
     down = [name for name, node in nodes.items() if node["state"] == "unreachable"]
     return MemberView(db.view().rings, db.view().addresses, down, list_candidates(nodes))
 
 
 async def show_plan(db: Database, command: RingCommand) -> CommandResult:
     """Run the planner of the nodes. Raises InvalidRequest, Unavailable."""
-    view, notes = await fetch_view(db), list[str]()
+    nodes = (await db.status())["nodes"]
+    view = _build_view(db, nodes)
+    notes: list[str] = []
     ring = view.rings.ring
     if n := find_lowered_n(command, ring, db.view().tables.values()):
         view = view._replace(rings=Rings(ring.at(ring.epoch, n), view.rings.target))
@@ -51,6 +56,7 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
             "waits until you start, remove or replace them"
         )
     blockers = await _find_missing_sources(db, plan, view) + describe_unstarted(joining, view)
+    blockers += list_held_hints(db, Rings(ring, plan.target), nodes)
     notes += [f"warning: {line}" for line in blockers]
     rings, tables = (ring, plan.target), [*db.view().tables.values()]
     notes += describe_endangered(*rings, tables)

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dynamo.model.workers import group_by_node, node_of
 from dynamo.toolkit.health.clones import check_clones
 from dynamo.toolkit.health.findings import ClusterReport, Finding
+from dynamo.toolkit.health.leavers import find_held_hints
 from dynamo.toolkit.health.outages import READS, STRONG, Obstacle, check_tables
 from dynamo.toolkit.health.regions import list_states
 from dynamo.toolkit.health.removals import NEW_NODE, check_removals
@@ -210,8 +211,10 @@ def check_replication(cluster: ClusterReport) -> Iterator[Finding]:
         for blocker in change.blockers:
             remedy = "Start those nodes. If they are lost for good, run that command."
             yield Finding("warning", f"The ring change is {blocker}", remedy)
+    workers = cluster.of_workers
+    yield from find_held_hints(workers.rings, workers.tables, dict(workers.statuses()))
     yield from check_removals(cluster)
-    for name, status in cluster.of_workers.statuses():
+    for name, status in workers.statuses():
         if status.table_copy_paused or (status.transfers and status.transfers.paused):
             yield Finding(
                 "warning",

@@ -1,5 +1,6 @@
 """A leaver's hint may be the only copy of a write. It outlives the leaver, but not a delete."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -8,11 +9,19 @@ from simulator.simulated_loop import Simulation
 from dynamo.config import TableConfig
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.change import RingChange
+from dynamo.messages.admin.commands import LeaveNode
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
+from dynamo.protocol import PROTOCOL_MAX
+from dynamo.repair.handoff.leaver import LeaverHandover
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
+from dynamo.toolkit.health import leavers
+from dynamo.toolkit.health.diagnosis import diagnose
 from dynamo_client import Database, Unavailable
+from dynamo_client.cli.cluster_report import fetch_cluster
+from dynamo_client.cli.member_change import wait_for_completion
+from dynamo_client.cli.member_plan import show_plan
 
 pytestmark = pytest.mark.slow
 
@@ -47,6 +56,10 @@ class Outage:
         return sum(at.process.kernel.hints.count() for at in self.list_machines(node) if at.process)
 
     async def begin(self) -> None:
+        await self.store_hints()
+        await self.replace_leaver()
+
+    async def store_hints(self) -> None:
         for machine in self.list_machines(self.absent):
             machine.kill()
         await self.simulation.passing(1000)
@@ -54,6 +67,8 @@ class Outage:
             await self.db.table("notes").put(key, 1)
         self.leaver = max(map(node_of, self.cluster.topology.members), key=self.count_hints)
         assert self.count_hints(self.leaver)
+
+    async def replace_leaver(self) -> None:
         successor = MemberFaults(self.cluster).describe_joiner(NodeId(f"{self.prefix}5"))
         assert (await self.db.change_members("replace", self.leaver, *successor)).verdict == "won"
 
@@ -86,6 +101,33 @@ def test_the_writes_survive_the_leaver(shape: str) -> None:
     Simulation(0, SHAPES[shape]).run(scenario)
 
 
+@pytest.mark.parametrize("shape", SHAPES)
+def test_plan_wait_and_doctor_name_a_leaver_that_cannot_hand_over(
+    shape: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The nodes behave like those of a release without the handover."""
+    monkeypatch.setattr(LeaverHandover, "_is_absent", lambda *_: False)
+    monkeypatch.setattr(leavers, "V_HINT_HANDOVER", PROTOCOL_MAX + 1)
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        outage = Outage(simulation, db)
+        await outage.store_hints()
+        remedy = f"Start or replace {outage.absent}, or upgrade {outage.leaver}."
+        plan = await show_plan(db, LeaveNode(outage.leaver))
+        assert sum(remedy in note for note in plan.notes) == 1
+        await outage.replace_leaver()
+        await simulation.passing(3000)
+        findings = diagnose(await fetch_cluster(db)).findings
+        assert remedy in [finding.remedy for _, finding in findings]
+        waiting = asyncio.create_task(wait_for_completion(db))
+        await simulation.passing(3000)
+        assert remedy in " ".join(capsys.readouterr().err.split())
+        await outage.end()
+        await waiting
+
+    Simulation(0, SHAPES[shape]).run(scenario)
+
+
 def test_a_kept_leavers_hint_does_not_undo_a_delete(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RingChange, "may_finish", lambda *_: False)
 
@@ -93,11 +135,11 @@ def test_a_kept_leavers_hint_does_not_undo_a_delete(monkeypatch: pytest.MonkeyPa
         outage = Outage(simulation, db)
         await outage.begin()
         await simulation.passing(3000)
-        leavers = outage.list_machines(outage.leaver)
-        assert not any(machine.process.kernel.hints.owed() for machine in leavers)
+        machines = outage.list_machines(outage.leaver)
+        assert not any(machine.process.kernel.hints.owed() for machine in machines)
         assert (await db.change_members("cancel")).verdict == "won"
         await simulation.passing(500)
-        for machine in leavers:
+        for machine in machines:
             machine.kill()
         await outage.end()
         deleted = await outage.list_found()
@@ -105,7 +147,7 @@ def test_a_kept_leavers_hint_does_not_undo_a_delete(monkeypatch: pytest.MonkeyPa
         for key in deleted:
             await db.table("notes").delete(key)
         await simulation.passing(8000)
-        for machine in leavers:
+        for machine in machines:
             machine.start()
         await outage.end()
         assert await outage.list_found() == [key for key in KEYS if key not in deleted]

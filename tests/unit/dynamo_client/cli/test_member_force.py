@@ -7,6 +7,7 @@ from clusters.membership_cluster import MembershipCluster
 
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
 from dynamo.protocol import PROTOCOL_MAX
+from dynamo.ring.joint import Rings
 from dynamo_client.cli.member_change import commit, force
 from dynamo_client.cli.output import DONE, NOT_APPLIED
 
@@ -21,7 +22,7 @@ class FakeDatabase:
         self._capsys, self.printed_before_change = capsys, None
 
     def view(self):
-        return SimpleNamespace(ring=None, tables={})
+        return SimpleNamespace(ring=None, rings=Rings(self.ring()), tables={})
 
     def ring(self):
         return MembershipCluster(4).first.ring
