@@ -48,10 +48,17 @@ class Pace(NamedTuple):
     share_min: float = 0.0
     """The lowest share to which it is slowed."""
     duty: float = 1.0
+    """The largest fraction of the time for which it runs beside clients. At most 1."""
     idle_duty: float = 1.0
-    """The fraction of the time for which it runs at the full share, beside clients and without any.
-    Above 1, it pauses only at a share below 1 / duty."""
+    """The same without clients."""
     pause_ms_max: float = 1000.0
+    slows_below: float = 1.0
+    """The share below which its duty falls in proportion. A job lowers this if it has another way
+    to slow down, such as smaller batches."""
+
+
+FORMER_OWNER_PACE = Pace("strays", share_min=0.125)
+"""That of removing the records and the registers that a node no longer owns."""
 
 
 class Governor:
@@ -103,7 +110,9 @@ class Governor:
 
     def find_duty(self, pace: Pace) -> float:
         """Return the fraction of the time that a kind of work may take."""
-        return min(pace.duty * self.find_share(pace), 1.0) if self.has_clients else pace.idle_duty
+        if not self.has_clients:
+            return pace.idle_duty
+        return pace.duty * min(self.find_share(pace) / pace.slows_below, 1.0)
 
     def find_pause_ms(self, pace: Pace, took_ms: float) -> float:
         """Return the pause after a step that took this long."""
@@ -121,7 +130,10 @@ class Job:
         """The end of the current step, by the governor's clock."""
 
     def has_time(self) -> bool:
-        """Return whether this step may go on. If not, return a deadline that is already due."""
+        """Return whether the current step may go on.
+
+        A job that stops with work left must keep its `deadline` due. The scheduler adds the pause.
+        """
         return self.governor.read_clock_ms() < self._ends_ms
 
     def run_step(self, now_ms: float, step: Callable[..., T], *arguments: object) -> T:

@@ -14,7 +14,6 @@ after the request timeout. A region without other serving owners asks the table'
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.component import Decision
 from dynamo.config import TableConfig
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import REPAIRS, RequestIds
@@ -29,14 +28,15 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import encode_record
 from dynamo.ring.quorums import OwnerQuorum
-from dynamo.util.timers import TimerWheel
 
 RUNNING_MAX = 64
 """Repairs that read concurrently; the rest stay queued."""
+BATCH_MS = 20.0
+"""Repairs start together, at multiples of this time. Lowering it wakes the node more often."""
 
 
 class ReadRepair(Exchanges):
-    """Queues and runs read repairs."""
+    """Runs one task for each repair, and one that starts them while any are queued."""
 
     tag = REPAIRS
 
@@ -45,9 +45,9 @@ class ReadRepair(Exchanges):
         self._state = state
         self._ids = RequestIds(REPAIRS, state.identity.first_request())
         self._waiting: dict[ItemKey, float] = {}
+        """When each queued repair is due, earliest first."""
         self._retries: set[ItemKey] = set()
         """Corrupt local records for which too few owners responded. Their tasks pause."""
-        self._timers: TimerWheel[int] = TimerWheel(20.0, state.alarm)
 
     def request(self, key: ItemKey, now_ms: float) -> None:
         """Repair this item soon, unless it is queued already or the queue is full."""
@@ -57,24 +57,8 @@ class ReadRepair(Exchanges):
             self._state.metrics.repairs_dropped += 1
             return
         self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
-        self._timers.add(self._waiting[key], 0)
-
-    def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        """Start the repairs that are due."""
-        decisions = super().advance(up, now_ms)
-        self._timers.due(now_ms)
-        for key, due_ms in list(self._waiting.items()):
-            if due_ms > now_ms or len(self.tasks) - len(self._retries) >= RUNNING_MAX:
-                break
-            del self._waiting[key]
-            decisions += self.start(self._repair(key), now_ms)
-        if self._waiting:
-            self._timers.add(max(now_ms, next(iter(self._waiting.values()))), 0)
-        return decisions
-
-    def deadline(self) -> float | None:
-        task_ms, queue_ms = super().deadline(), self._timers.deadline()
-        return min(task_ms, queue_ms) if task_ms and queue_ms else task_ms or queue_ms
+        if len(self._waiting) == 1:
+            self.start(self._work_off_queue(), now_ms)
 
     def queued(self) -> int:
         """Return the number of items waiting for repair."""
@@ -84,7 +68,22 @@ class ReadRepair(Exchanges):
         limit = self._state.config.node(self._state.me).limits.repairs_queued_max
         assert len(self._waiting) <= limit, "too many repairs are queued"
         assert len(self._retries) <= limit, "too many damaged records wait for their owners"
-        assert len(self.tasks) - len(self._retries) <= RUNNING_MAX, "too many repairs read at once"
+        queue_tasks = 1 if self._waiting else 0
+        reading = len(self.tasks) - len(self._retries) - queue_tasks
+        assert reading <= RUNNING_MAX, "too many repairs read at once"
+
+    def _work_off_queue(self) -> Task:
+        """Start each queued repair once it is due and fewer than RUNNING_MAX others read."""
+        while self._waiting:
+            first_ms = max(self.now_ms, next(iter(self._waiting.values())))
+            batch_ms = (first_ms // BATCH_MS + 1) * BATCH_MS
+            yield Pause(batch_ms - self.now_ms)
+            for key, due_ms in list(self._waiting.items()):
+                reading = len(self.tasks) - len(self._retries)
+                if due_ms > self.now_ms or reading >= RUNNING_MAX:
+                    break
+                del self._waiting[key]
+                yield from self.start(self._repair(key), self.now_ms)
 
     def _repair(self, key: ItemKey) -> Task:
         state = self._state

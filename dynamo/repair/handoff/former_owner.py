@@ -29,7 +29,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import table_bounds
 from dynamo.model.placements import Placement
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
-from dynamo.pacing import Pace
+from dynamo.pacing import FORMER_OWNER_PACE
 from dynamo.ports import MEMORY_FULL, PREFETCH_RETRY_MS
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.anti_entropy.trees import MerkleStore
@@ -52,7 +52,7 @@ TableRange = tuple[PartitionId, TableId]
 
 
 class FormerOwnerHandoff(Exchanges, PacedComponent):
-    pace = Pace("strays", share_min=0.125)
+    pace = FORMER_OWNER_PACE
 
     def __init__(
         self,

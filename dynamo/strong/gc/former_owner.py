@@ -7,23 +7,27 @@ copies it again before voting.
 
 from typing import Any
 
-from dynamo.component import Component
+from dynamo.component import PacedComponent
 from dynamo.config import TableConfig
 from dynamo.messages.events import Effect
 from dynamo.model.keys import register_key, table_bounds
 from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.pacing import FORMER_OWNER_PACE
 from dynamo.ports import MEMORY_FULL, RecordStore
 from dynamo.ring.joint import Rings
 
 ROWS_AT_ONCE = 16
 """Registers deleted per step. They must be read first and may be large."""
 RANGES_AT_ONCE = 16
-"""Empty key ranges checked per step."""
+"""The most empty key ranges checked per step."""
 PAUSE_MS = 20.0
-"""Pause between steps. Raising it favours clients and frees space later."""
+"""The shortest pause between steps, which keeps the deletes from filling the memtable. The
+governor lengthens it after a slow step. Raising it favours clients and frees space later."""
 
 
-class RegisterCleanup(Component):
+class RegisterCleanup(PacedComponent):
+    pace = FORMER_OWNER_PACE
+
     def __init__(
         self, me: NodeId, rings: Rings, tables: tuple[TableConfig, ...], store: RecordStore
     ) -> None:
@@ -50,6 +54,8 @@ class RegisterCleanup(Component):
             if not self._remaining or self._delete_batch():
                 break
             self._remaining.pop()
+            if not self.job.has_time():
+                break
         return []
 
     def deadline(self) -> float | None:

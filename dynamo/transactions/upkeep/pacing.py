@@ -46,7 +46,7 @@ class Batches(NamedTuple):
 FULL_SPEED = Batches(Pace(share_min=1.0), 64, 64)
 DUE_ITEMS = Batches(Pace(share_min=0.5), 32, 32)
 """Expiry and publishing must keep up with the clients' writes, so they slow down least."""
-BACKFILL = Batches(Pace(duty=16.0), 32)
+BACKFILL = Batches(Pace(slows_below=1 / 16), 32)
 """Queries wait for a backfill, so it pauses only if smaller batches have not helped."""
 DISTANT_BACKFILL = Batches(Pace(), 32, work_share=0.01)
 """A backfill across regions runs many batches at once, so it needs the pauses sooner."""

@@ -94,7 +94,8 @@ def _counts_unconfirmed(self: Kernel, *arguments: Any) -> None:
 def _queue_unbounded(self: ReadRepair, key: Any, now_ms: float) -> None:
     if key not in self._waiting:
         self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
-        self._timers.add(self._waiting[key], 0)
+        if len(self._waiting) == 1:
+            self.start(self._work_off_queue(), now_ms)
 
 
 _enter = AdmissionControl.enter

@@ -62,6 +62,11 @@ def test_a_duty_applies_only_beside_clients(governor, pause_ms):
     assert governor().find_pause_ms(Pace(duty=0.25), 1) == pause_ms
 
 
+@pytest.mark.parametrize(("share", "duty"), [(1, 0.5), (0.25, 0.5), (0.125, 0.25)])
+def test_a_duty_falls_only_below_the_declared_share(share, duty):
+    assert FixedGovernor(share).find_duty(Pace(duty=0.5, slows_below=0.25)) == duty
+
+
 def test_a_minimum_of_one_disables_the_governor():
     assert Load(share_min=1).run(5000, waited_ms=100, worked=1) == 1
 

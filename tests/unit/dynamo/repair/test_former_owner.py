@@ -5,9 +5,12 @@ from dataclasses import replace
 
 import pytest
 from clusters.hint_holder import N1, N2, N3, N10, RING, TABLE, damage, key_of, record_of
+from fakes.fixed_governor import FixedGovernor
 
 from dynamo.config import TableConfig
 from dynamo.coordination.request_ids import FORMER_OWNER_HANDOFF, RequestIds
+from dynamo.kernel.scheduler import Scheduler
+from dynamo.limits import NodeLimits
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_GET, REPLICA_PUT, ReplicaGet, ReplicaPut
 from dynamo.metrics import Metrics
@@ -28,6 +31,7 @@ from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong.gc.former_owner import RegisterCleanup
+from dynamo.util.timers import Alarm
 
 FOUNDED = replace(RING, partitions=64, owners=RING.owners[:64])
 CHANGED = replace(FOUNDED, epoch=3)
@@ -260,3 +264,30 @@ def test_the_cleanup_of_moved_registers_reports_its_lag_until_it_ends() -> None:
     assert 2000 <= max(lags_ms) < 2200
     assert lags_ms[-1] == 0
     assert not store.scan(ItemKey(b""), ItemKey(b"\xff" * 8), 1)
+
+
+@pytest.mark.parametrize(("delete_ms", "rows_per_s"), [(0.01, 700), (1.0, 120)])
+def test_the_cleanup_of_moved_registers_keeps_pace_within_the_lowest_share(
+    delete_ms: float, rows_per_s: int
+) -> None:
+    """Cheap deletes are as fast as on an idle node, and slow ones take an eighth of the time."""
+    store = MemoryEngine()
+    rows = 1600
+    for number in range(rows):
+        store.put(register_key(key_of(b"%d" % number)), b"register", None)
+
+    def count_left() -> int:
+        return len(store.scan(ItemKey(b""), ItemKey(b"\xff" * 8), rows))
+
+    governor = FixedGovernor(NodeLimits.background_share_min)
+    governor.read_clock_ms = lambda: (rows - count_left()) * delete_ms
+    table = TableConfig("ledger", TABLE, 2, conflict_rule="strong")
+    cleanup = RegisterCleanup(N3, Rings(CHANGED), (table,), store)
+    scheduler = Scheduler([cleanup], Alarm(), governor)
+    now_ms = 0.0
+    while cleanup.deadline() is not None:
+        now_ms = scheduler.deadline() or 0.0
+        scheduler.advance(UP, now_ms)
+    assert count_left() == 0
+    assert rows * delete_ms <= cleanup.pace.share_min * now_ms
+    assert now_ms <= 1000 * rows / rows_per_s
