@@ -4,6 +4,14 @@ Invariant: `merge` is commutative, associative and idempotent. A value survives 
 each side either holds the value or has not seen its dot, so siblings never outnumber concurrent
 writes (Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4).
 
+The store adds four things to the paper's record. Each has a join, which `merge` calls, and a test
+of whether the other side adds anything, which `supersedes` calls:
+
+    operation ids   recognize a retried write           their union
+    payloads        are stripped from expired values    a payload wins over none
+    retry marks     keep a retried id for longer        their union
+    expiries        end a value's life                  the later one wins
+
 Retries through several coordinators give one write several *attempts*, each with a dot, and with an
 idempotency key each with an id. The record keeps them all, under one rule
 (design/records.md#expiry):
@@ -94,7 +102,7 @@ class Record(NamedTuple):
     floor: int
     """The low watermark: the stamp of the newest pruned operation id."""
     operations: Mapping[OperationId, int]
-    """Recent ids without a live value: OVERWRITTEN or VOID."""
+    """Recent ids without a live value: OVERWRITTEN or FENCED."""
     values: tuple[Value, ...]
     retried: tuple[OperationId, ...] = ()
     """The sorted ids, live or not, that may have another dot elsewhere."""
@@ -140,18 +148,133 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
         return one
     if supersedes(other, one):
         return other
-    retired = _joined_operations(one.operations, other.operations)
+    # The paper's merge: join the version vectors, and keep the values that neither side replaced.
+    # A side has replaced a value if it has seen the value's dot, but no longer holds the value.
+    history = one.history.union(other.history)
     only_one, only_other, fuller = _compare_values(one.values, other.values)
-    if fuller:
-        one = one._replace(values=tuple([fuller.get(each, each) for each in one.values]))
+    replaced = _select_covered(only_one, other) + _select_covered(only_other, one)
+    retired = _join_operations(one, other, replaced)
+    live = [value for value in (*one.values, *only_other) if value.operation not in retired]
+    # Each addition to the paper has its own join.
+    live = _join_payloads(live, fuller)
+    retried = _join_retry_marks(one.retried, other.retried)
+    values = _apply_conflict_rule(rule, live, replaced, retired, has_retries=bool(retried))
+    expiries = _join_expiries(one, other, values, rule)
+    floor = max(one.floor, other.floor)
+    joined = prune_ids(
+        history, floor, retired, values, window, retried, expiries, keeps_recent=rule != "lww"
+    )
+    return joined if rule == "crdt" else restore_payloads(joined)
+
+
+def supersedes(one: Record, other: Record) -> bool:
+    """Return whether `other` adds nothing to `one`, so that their merge is `one`."""
+    # The paper's test: `one` has seen every write of `other`.
+    if not one.history.descends(other.history):
+        return False
+    only_one, only_other, fuller = _compare_values(one.values, other.values)
+    # `other` can still know more about those writes, such as that a value has been replaced.
+    return not (
+        _select_covered(only_one, other)
+        or _adds_operations(one, other, only_other)
+        or _adds_payloads(one.values, fuller)
+        or _adds_retry_marks(one.retried, other.retried)
+        or _extends_expiries(one, other)
+    )
+
+
+def _join_operations(one: Record, other: Record, replaced: list[Value]) -> dict[OperationId, int]:
+    """Return the ids without a live value: those of both sides, and those of `replaced`.
+
+    A fence is lifted if either side holds the value of the fenced write.
+    """
+    retired = _join_states(one.operations, other.operations)
     if FENCED in retired.values():
         for value in (*one.values, *other.values):
             if retired.get(value.operation) == FENCED:
                 del retired[value.operation]
-    replaced = _select_covered(only_one, other) + _select_covered(only_other, one)
     for value in replaced:
         retired[value.operation] = OVERWRITTEN
-    live = [value for value in (*one.values, *only_other) if value.operation not in retired]
+    return retired
+
+
+def _adds_operations(one: Record, other: Record, only_other: list[Value]) -> bool:
+    """Return whether `other` lifts a fence of `one`, or has an id that `one` should remember.
+
+    `only_other` are the values that only `other` holds, which `one` has replaced.
+    """
+    known = one.operations
+    if FENCED in known.values() and was_applied(known, other):
+        return True
+    if not other.operations.keys() <= known.keys():
+        for operation in other.operations.keys() - known.keys():
+            if is_below_watermark(one, operation):
+                continue
+            is_lifted = other.operations[operation] == FENCED and _is_live(one, operation)
+            if not is_lifted:
+                return True
+    for value in only_other:
+        if value.operation in known or is_below_watermark(one, value.operation):
+            continue
+        if not _is_live(one, value.operation):
+            return True
+    return False
+
+
+def _join_payloads(values: list[Value], fuller: dict[Value, Value]) -> list[Value]:
+    """Replace each stripped value by the other side's copy, if that still has the payload."""
+    if not fuller:
+        return values
+    return [fuller.get(value, value) for value in values]
+
+
+def _adds_payloads(values: tuple[Value, ...], fuller: dict[Value, Value]) -> bool:
+    """Return whether the other side has a fuller copy of any of these values."""
+    return bool(fuller) and not fuller.keys().isdisjoint(values)
+
+
+def _join_retry_marks(
+    one: tuple[OperationId, ...], other: tuple[OperationId, ...]
+) -> tuple[OperationId, ...]:
+    if not other or other == one:
+        return one
+    return tuple(sorted({*one, *other}))
+
+
+def _adds_retry_marks(one: tuple[OperationId, ...], other: tuple[OperationId, ...]) -> bool:
+    if not other or other == one:
+        return False
+    return not set(one).issuperset(other)
+
+
+def _join_expiries(
+    one: Record, other: Record, values: tuple[Value, ...], rule: ConflictRule
+) -> Expiries:
+    """Return the later of both sides' expiries for each of the merged `values`."""
+    if not one.expiries and not other.expiries:
+        return NO_EXPIRIES
+    expiries = merge_expiries(_live_expiries(one), _live_expiries(other), _operation_ids(values))
+    if rule == "lww" and len(values) > 1:
+        return _extend_earlier_attempts(values, expiries)
+    return expiries
+
+
+def _extends_expiries(one: Record, other: Record) -> bool:
+    """Return whether a value that both sides hold expires later in `other`."""
+    if not one.expiries and not other.expiries:
+        return False
+    return not expires_no_earlier(_live_expiries(one), _live_expiries(other))
+
+
+def _apply_conflict_rule(
+    rule: ConflictRule,
+    live: list[Value],
+    replaced: list[Value],
+    retired: dict[OperationId, int],
+    *,
+    has_retries: bool,
+) -> tuple[Value, ...]:
+    """Return the sorted values that the table's rule keeps, and update `retired` to match."""
     if rule == "crdt":
         # A share or a marker has no stamp and only one dot, so its writer keeps no id either.
         for value in replaced:
@@ -159,58 +282,9 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
                 retired.pop(value.operation, None)
     if rule == "lww":
         live = _keep_latest(live, retired)
-    elif one.retried or other.retried:
+    elif has_retries:
         live = _drop_replaced_attempts(live, retired, rule)
-    values = tuple(sorted(live))
-    floor, retried = max(one.floor, other.floor), one.retried
-    if other.retried and other.retried != retried:
-        retried = tuple(sorted({*retried, *other.retried}))
-    history, expiries = one.history.union(other.history), NO_EXPIRIES
-    if one.expiries or other.expiries:
-        expiries = merge_expiries(
-            _live_expiries(one), _live_expiries(other), _operation_ids(values)
-        )
-        if rule == "lww" and len(values) > 1:
-            expiries = _extend_earlier_attempts(values, expiries)
-    joined = prune_ids(history, floor, retired, values, window, retried, expiries, rule != "lww")
-    return joined if rule == "crdt" else restore_payloads(joined)
-
-
-def supersedes(one: Record, other: Record) -> bool:
-    """Return whether `other` adds no dot, id, retry mark, replacement, extension or payload."""
-    if not one.history.descends(other.history):
-        return False
-    if (one.expiries or other.expiries) and not expires_no_earlier(
-        _live_expiries(one), _live_expiries(other)
-    ):
-        return False
-    marks = other.retried
-    if marks and marks != one.retried and not set(one.retried).issuperset(marks):
-        return False
-    operations = one.operations
-    if not (other.operations.keys() <= operations.keys()):
-        live = {value.operation for value in one.values}
-        for operation, state in other.operations.items():
-            if operation not in operations and operation_stamp(operation) > one.floor:
-                if state == FENCED and operation in live:
-                    continue
-                return False
-    if FENCED in operations.values() and was_applied(operations, other):
-        return False
-    if one.values == other.values:
-        return True
-    only_one, only_other, fuller = _compare_values(one.values, other.values)
-    if fuller and not fuller.keys().isdisjoint(one.values):
-        return False
-    for value in only_other:
-        operation = value.operation
-        if operation not in operations and operation_stamp(operation) > one.floor:
-            for mine in one.values:
-                if mine.operation == operation:
-                    break
-            else:
-                return False
-    return not _select_covered(only_one, other)
+    return tuple(sorted(live))
 
 
 def restore_payloads(record: Record, *, from_earlier: bool = False) -> Record:
@@ -244,6 +318,8 @@ def _compare_values(
     Such copies must not seem to have replaced each other. A payload beats none. Two payloads differ
     only if a caller sent one id with two, and the larger then wins.
     """
+    if one == other:
+        return [], [], {}
     mine, theirs = _split_unshared(one, other)
     fuller: dict[Value, Value] = {}
     if not mine or not theirs:
@@ -361,7 +437,7 @@ def restrict_record(
 
 
 def operation_state(record: Record, operation: OperationId) -> int | None:
-    """Return 0 if the operation's value is live, OVERWRITTEN, VOID, or None if it is unknown."""
+    """Return 0 if the operation's value is live, OVERWRITTEN, FENCED, or None if unknown."""
     _, _, operations, values, _, _ = record
     for _, _, _, live, _ in values:
         if live == operation:
@@ -516,6 +592,10 @@ def _operation_ids(values: Iterable[Value]) -> set[OperationId]:
     return {value.operation for value in values}
 
 
+def _is_live(record: Record, operation: OperationId) -> bool:
+    return operation_state(record, operation) == 0
+
+
 def _live_expiries(record: Record) -> tuple[set[OperationId], Expiries]:
     return _operation_ids(record.values), record.expiries
 
@@ -600,10 +680,10 @@ def was_applied(fences: Mapping[OperationId, int], other: Record) -> bool:
     return any(state == FENCED and key in applied for key, state in fences.items())
 
 
-def _joined_operations(
+def _join_states(
     one: Mapping[OperationId, int], other: Mapping[OperationId, int]
 ) -> dict[OperationId, int]:
-    """Merge operation states; OVERWRITTEN wins over VOID."""
+    """Merge operation states; OVERWRITTEN wins over FENCED."""
     joined = {**one, **other}
     for operation, state in joined.items():
         if state == FENCED and one.get(operation) == OVERWRITTEN:

@@ -371,7 +371,7 @@ MUTATIONS = {
     ),
     "merge forgets operations": Mutation(
         "A retry is applied twice, also after its value was replaced.",
-        ((records, "_joined_operations", _no_operations),),
+        ((records, "_join_states", _no_operations),),
     ),
     "retry as a new operation": Mutation(
         "A client retries under a new id, so its write is applied twice.",
