@@ -73,6 +73,7 @@ from dynamo.pacing import Governor
 from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
 from dynamo.protocol import V_DIFFERENCE_SCANS
 from dynamo.repair.backup.archive import ArchiveService
+from dynamo.repair.handoff.copy_plan import CopyPlan
 from dynamo.repair.handoff.transfers import COPIED, KEPT, Transfers, decode_copied
 from dynamo.repair.recovery.boot import Boot
 from dynamo.repair.recovery.progress_marks import ProgressMarks
@@ -438,64 +439,86 @@ class NodeCore:
 
     def _adopt(self, now: Instant) -> list[Effect]:
         """Switch to the newly adopted epoch: in place, or with a new kernel."""
-        keep, self.reconfiguration.adopted = self.reconfiguration.adopted, None
+        keep = self.reconfiguration.adopted
         assert keep is not None, "no epoch to adopt"
-        previous, self._applied = self._applied, self.topology
-        is_revision = self.topology.revision > 0 and self.topology.base_epoch == previous.base_epoch
-        # A rebuild continues in a new kernel: a new table with a smaller W needs more sources.
-        is_rebuilding = self.kernel.missing_partitions() > 0
-        if is_revision and not is_rebuilding and has_same_quorums(previous, self.topology):
+        self.reconfiguration.adopted = None
+        previous = self._applied
+        self._applied = self.topology
+        if self._can_keep_kernel(previous):
             self._persist_epoch(keep)
             schema = self.topology.schema
             self.kernel.components.revise(self.config, schema, self.epoch, now.monotonic_ms)
             return []
-        before, ring, me = self.kernel, self.topology.ring, self._identity.node
-        since, was_member = self.topology.since(me), me in before.state.rings.members
+        self._follow_membership(previous)
+        effects = self.kernel.fail_in_flight(now)
+        missing = self._find_missing()
+        self._waits_for_vote = self.reconfiguration.waits_for_vote
+        self._log_before_epoch(previous, missing)
+        self._persist_epoch(keep)
+        self._replace_kernel(previous, missing, now)
+        return effects + self.kernel.begin(now)
+
+    def _can_keep_kernel(self, previous: Topology) -> bool:
+        """Return whether the new epoch only revises the tables, and changes no quorum."""
+        is_revision = self.topology.revision > 0 and self.topology.base_epoch == previous.base_epoch
+        # A rebuild continues in a new kernel: a new table with a smaller W needs more sources.
+        is_rebuilding = self.kernel.missing_partitions() > 0
+        return is_revision and not is_rebuilding and has_same_quorums(previous, self.topology)
+
+    def _follow_membership(self, previous: Topology) -> None:
+        """Store what the new epoch says of this node. Raises RejoinRequired."""
+        me = self._identity.node
+        since = self.topology.since(me)
         is_newly_evicted = self.topology.is_evicted(me) and not previous.is_evicted(me)
-        if since > before.state.epoch and self._store.get_meta(WAS_MEMBER):
+        if since > self.kernel.state.epoch and self._store.get_meta(WAS_MEMBER):
             # `dynamo-node recover` matches this text in quarantined directories.
             raise RejoinRequired(f"{me} is a member since epoch {since}, and was one before")
         if is_newly_evicted and self._store.get_meta(WAS_MEMBER):
             # Matched likewise. Adopting the epoch would delete the tables that it names as lost.
             raise RejoinRequired(f"{me} was evicted with its region by epoch {self.topology.epoch}")
+        was_member = me in self.kernel.state.rings.members
         if (was_member or since) and not is_newly_evicted:
             self._note_membership()
         # A new disk derives epoch 1 from its own settings, and may really be on another host.
         if previous.epoch > 1 or not self._waits_for_vote:
             self.own_settings.follow(previous, self.topology)
-        effects = before.fail_in_flight(now)
-        owned = frozenset(ring.primaries_of(me, ring.widest))
-        missing = owned - self._find_readable(before, ring)
-        has_strong = any(table.is_strong for table in before.state.tables.values())
-        if self._waits_for_vote and not self.reconfiguration.waits_for_vote and has_strong:
+
+    def _find_missing(self) -> frozenset[PartitionId]:
+        """Return the partitions that this node owns in the new epoch, but must first rebuild."""
+        ring = self.topology.ring
+        owned = frozenset(ring.primaries_of(self._identity.node, ring.widest))
+        becomes_voter = self._waits_for_vote and not self.reconfiguration.waits_for_vote
+        if becomes_voter and any(table.is_strong for table in self.kernel.state.tables.values()):
             # Until now, peers may have counted votes that the previous incarnation lost.
-            missing = owned
-        self._waits_for_vote = self.reconfiguration.waits_for_vote
+            return owned
+        return owned - self._find_readable(self.kernel, ring)
+
+    def _log_before_epoch(self, previous: Topology, missing: frozenset[PartitionId]) -> None:
+        """Log the state that a restart must find if it finds the new epoch."""
+        topology = self.topology
         self._reverted.follow_epoch(
-            keeps_ring=self._keeps_place(previous.ring, ring),
-            keeps_quorums=self.topology.schema.keeps_quorums_of(previous.schema),
+            keeps_ring=self._keeps_place(previous.ring, topology.ring),
+            keeps_quorums=topology.schema.keeps_quorums_of(previous.schema),
         )
-        # Logged before the epoch, so a restart that finds the epoch also finds this.
         self._store.put_meta(MISSING, encode_partitions(tuple(sorted(missing))))
-        tables = self.topology.schema.effective_tables()
-        before.components.repair.stable_vectors.regroup(
-            {table.id: table.placement for table in tables}, ring.partitions
-        )
-        record_departures(self._store, previous, self.topology)
-        self._persist_epoch(keep)
+        placements = {table.id: table.placement for table in topology.schema.effective_tables()}
+        self.kernel.components.repair.stable_vectors.regroup(placements, topology.ring.partitions)
+        record_departures(self._store, previous, topology)
+
+    def _replace_kernel(
+        self, previous: Topology, missing: frozenset[PartitionId], now: Instant
+    ) -> None:
+        """Build the new epoch's kernel over the same store and links, and retire the old one."""
+        before = self.kernel
+        transfers = self._transfers
         self._identity.renew()
-        transfers, self._transfers = self._transfers, self._build_transfers()
+        self._transfers = self._build_transfers()
         self.kernel = self._build_kernel(missing, before)
-        is_same_change = self.reconfiguration.history.change_epoch <= previous.epoch
-        if transfers and self._transfers and is_same_change and previous.is_changing_ring:
-            self._transfers.keep_copied(transfers)
-        if keeps_copies(previous, self.topology):
-            self._continue_copies(previous, before, transfers)
+        self._continue_copies(previous, before, transfers)
         before.retire(self.kernel)
         self.kernel.state.fenced.renew(now.wall_ms)  # lookups asked only their tables' regions
         if self._draining:
             self.kernel.drain()
-        return effects + self.kernel.begin(now)
 
     def _persist_epoch(self, keep: PersistState) -> None:
         announcements = self.reconfiguration.keep(keep)
@@ -551,7 +574,12 @@ class NodeCore:
     def _continue_copies(
         self, previous: Topology, before: Kernel, transfers: Transfers | None
     ) -> None:
-        """Give the new kernel the progress of the transfers and the rebuild."""
+        """Give the new kernel the progress of the transfers and the rebuild, if it still holds."""
+        is_same_change = self.reconfiguration.history.change_epoch <= previous.epoch
+        if transfers and self._transfers and is_same_change and previous.is_changing_ring:
+            self._transfers.keep_copied(transfers)
+        if not keeps_copies(previous, self.topology):
+            return
         if self._transfers is not None and transfers is not None:
             self._transfers.keep_finished(transfers)
         # The pages read so far were filtered by each table's owners.
@@ -606,25 +634,17 @@ class NodeCore:
         kept: frozenset[PartitionId] = frozenset(),
     ) -> Transfers | None:
         """Build the component that copies gained partitions, if the epoch is joint."""
-        topology = self.topology
-        if topology.target is None:
+        if self.topology.target is None:
             return None
         identity = self._identity
         return Transfers(
-            identity.node,
-            topology.ring,
-            topology.target,
-            self.config.tables,
-            copied,
-            lambda node: not topology.is_pending and self.reconfiguration.holds_change(node),
-            RequestIds(0, identity.first_request() + _TRANSFER_ID_OFFSET).next,
+            CopyPlan(identity.node, self.topology, self.config.tables),
             self._store,
-            topology.schema.resizes,
-            topology.lost,
-            topology.copy_start,
-            kept,
-            self._pack_leaves,
-            knows_all_tables=self.reconfiguration.knows_all_tables,
+            self.reconfiguration,
+            next_id=RequestIds(0, identity.first_request() + _TRANSFER_ID_OFFSET).next,
+            pack_leaves=self._pack_leaves,
+            copied=copied,
+            kept=kept,
         )
 
     def _pack_leaves(self, source: NodeId, partition: PartitionId) -> PackedLeaves | None:

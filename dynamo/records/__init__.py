@@ -1,1 +1,9 @@
-"""Item records: siblings, deduplication, expiry and their encodings."""
+"""An item's record: its siblings and their version vector (Dynamo paper, section 4.4).
+
+    record      the record, a write to it (`apply_write`), and the join of two (`merge`)
+    codec       its binary format; `plain`, `overwrite` and `patch` are fast paths
+    expiry      the rules of TTLs
+    sessions    read-your-writes and monotonic reads
+
+The version vector itself is `dynamo.model.causal_history`.
+"""

@@ -7,12 +7,11 @@ A write is acknowledged only when its log group is durable, in one message per g
 coordinator. Size and sibling limits apply to clients, so a merge never fails on them.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Final, Protocol
+from typing import Final
 
 from dynamo.component import OnDurable
-from dynamo.config import TableConfig
 from dynamo.errors import CorruptData
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,
@@ -23,7 +22,6 @@ from dynamo.messages.batch import (
 )
 from dynamo.messages.events import Ack, Disconnect, Effect, Send, Source
 from dynamo.messages.factories import ack, replica_digest, replica_record, replica_stored, send
-from dynamo.messages.floors import Floor
 from dynamo.messages.kv import (
     DIGEST_ONLY,
     REPLICA_MERGED,
@@ -42,7 +40,6 @@ from dynamo.messages.kv import (
     ReplicaScan,
 )
 from dynamo.messages.registry import Message
-from dynamo.metrics import Metrics
 from dynamo.model.causal_history import EMPTY, History
 from dynamo.model.keys import (
     is_register_key,
@@ -64,7 +61,6 @@ from dynamo.ports import (
     NOT_READY,
     OTHER_BASE,
     UNKNOWN_TABLE,
-    RecordStore,
 )
 from dynamo.protocol import PROTOCOL_MIN, V_PARTIAL_PAGES
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
@@ -73,13 +69,13 @@ from dynamo.records.record import (
     EMPTY_RECORD,
     FENCED,
     Record,
-    RetryWindow,
     adds_values,
     merge,
     restrict_record,
     supersedes,
     was_applied,
 )
+from dynamo.replica.collaborators import LocalNode, MissedWrites, ReplicaStore, StaleFilter
 
 PAGE_ITEMS_MAX = 256
 PAGE_BYTES_MAX = 1 << 20
@@ -88,58 +84,37 @@ LEGACY_SCAN_REFUSALS: Final = 20
 record declines. Raising it leaves more time for the repair; lowering it ends their wait sooner."""
 
 
-class StaleFilter(Protocol):
-    """Recognizes garbage-collected values (`dynamo.repair.gc.stable_vectors`)."""
-
-    @property
-    def known(self) -> AbstractSet[bytes]:
-        """Two-byte prefixes of the partitions that have a stable vector; updated in place."""
-
-    def without_stale(self, key: ItemKey, record: Record, local: Record | None) -> Record | None:
-        """Return the incoming record without stale values, or None if nothing remains."""
-
-    def floors(self, names: Iterable[tuple[PartitionId, int]]) -> tuple[Floor, ...]:
-        """Return the operation low watermarks of these (partition, N) pairs."""
-
-
 class Replica:
     """Handles puts, gets and scans from peers, and gets from clients."""
 
     def __init__(
         self,
-        store: RecordStore,
-        tables: dict[TableId, TableConfig],
-        window: RetryWindow,
-        ready: AbstractSet[PartitionId],
-        metrics: Metrics,
-        forgetting: Callable[[PartitionId, History], History],
+        node: LocalNode,
+        store: ReplicaStore,
         stale: StaleFilter,
-        is_valid_source: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
+        missed: MissedWrites,
+        ready: AbstractSet[PartitionId],
         *,
-        on_refused: Callable[[ItemKey], None],
-        on_patch_refused: Callable[[ItemKey], None],
-        is_paused: Callable[[ItemKey], bool],
-        may_unblock_gc: Callable[[PartitionId], bool],
+        is_valid_source: Callable[[Source, PartitionId], bool] = lambda source, partition: True,
     ) -> None:
-        """`ready` is the live set of readable partitions. `forgetting` adds to a history the gap of
-        dots that this node may have forgotten. `is_valid_source` returns whether this replica is a
-        valid rebuild source for a peer."""
-        self._store, self._tables, self._window = store, tables, window
-        self._ready, self._metrics, self._forgetting = ready, metrics, forgetting
-        self._stale, self._collected_partitions = stale, stale.known
+        """`ready` is the live set of readable partitions. `is_valid_source` returns whether a peer
+        that rebuilds a partition may count this replica among its sources."""
+        self._tables = node.tables
+        self._window = node.window
+        self._metrics = node.metrics
+        self._identity = node.identity
+        self._store = store
+        self._stale = stale
+        self._collected_partitions = stale.known
+        self._missed = missed
+        self._awaited = missed.awaited
+        self._ready = ready
         self._is_valid_source = is_valid_source
-        self._replication_factors = sorted({table.placement for table in tables.values()})
+        self._replication_factors = sorted({table.placement for table in node.tables.values()})
         self._declined_scans: dict[PartitionId, int] = {}
         """Protocol 9 scans declined because of corrupt records, by partition."""
         self.damaged: list[ItemKey] = []
         """Corrupt keys. The kernel drains this list and repairs them."""
-        self.on_refused, self.on_patch_refused = on_refused, on_patch_refused
-        self.is_paused = is_paused
-        """Returns whether the copying of an item's tree is paused for lack of space."""
-        self.may_unblock_gc = may_unblock_gc
-        """Returns whether a full disk takes a partition's values, as tombstone GC needs them."""
-        self.awaited: dict[ItemKey, float] = {}
-        """Items with a refused patch (`dynamo.repair.copies`), until a whole record arrives."""
 
     def put(
         self,
@@ -165,11 +140,11 @@ class Replica:
             if is_patch(record):
                 before = self.held(key)
                 if before is None or before[:DIGEST_BYTES] != base:
-                    self.on_patch_refused(key)
+                    self._missed.await_replacement(key)
                     return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, OTHER_BASE))]
                 record = apply_patch(before, record)
-            elif self.awaited:
-                self.awaited.pop(key, None)
+            elif self._awaited:
+                self._awaited.pop(key, None)
             cause = self._store.refusal()
             if cause is not None and not self._admits(cause, key, record):
                 return self._refuse(source, id, key, cause)
@@ -229,7 +204,7 @@ class Replica:
                 data, identical = self.joined(key, record, base)
             except _CannotStore:
                 self._metrics.replica_put_failed.count_instant()
-                self.on_refused(key)
+                self._missed.record_refusal(key)
                 refused.append(index)
                 continue
             whole &= partition_of_key(key) in self._ready
@@ -240,7 +215,7 @@ class Replica:
         return whole, merged, refused
 
     def _may_copy(self, key: ItemKey, record: bytes) -> bool:
-        return not self.is_paused(key) or self._admits(DISK_FULL, key, record)
+        return not self._store.is_copy_paused(key) or self._admits(DISK_FULL, key, record)
 
     def _admits(self, cause: str, key: ItemKey, record: bytes) -> bool:
         """Return whether a record may use the reserve of a store that refuses writes.
@@ -249,7 +224,8 @@ class Replica:
         """
         if cause != DISK_FULL:
             return False
-        if self.may_unblock_gc(partition_of_key(key)) and not self.is_paused(key):
+        may_unblock_gc = self._store.may_unblock_gc(partition_of_key(key))
+        if may_unblock_gc and not self._store.is_copy_paused(key):
             return True
         table = self._tables.get(table_of_key(key))
         if (
@@ -294,7 +270,7 @@ class Replica:
         return encode_record(filtered._replace(history=history, retried=retried))
 
     def _refuse(self, source: Source, id: int, key: ItemKey, cause: str) -> list[Effect]:
-        self.on_refused(key)
+        self._missed.record_refusal(key)
         self._metrics.replica_put_failed.count_instant()
         return [Send(source, ReplicaRefused(REPLICA_REFUSED, id, cause))]
 
@@ -354,7 +330,7 @@ class Replica:
             self.damaged.append(key)
             raise _CannotStore
         known = decode_record(record)
-        history = self._forgetting(partition_of_key(key), known.history)
+        history = self._identity.forgetting(partition_of_key(key), known.history)
         return encode_record(known._replace(history=history))
 
     def held(self, key: ItemKey) -> bytes | None:

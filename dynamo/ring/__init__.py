@@ -1,4 +1,11 @@
-"""Key hashing, the ring and replica placement (Dynamo paper, 4.2 and 6.2, strategy 3)."""
+"""Consistent hashing and replica placement (Dynamo paper, 4.2 and 6.2, strategy 3).
+
+hashing     maps a key to one of the equal partitions
+ring        stores each partition's preference list
+placement   plans those lists, spread over zones and hosts; the other planners support it
+joint       gives a partition's owners while the ring changes
+quorums     decides which replicas make a quorum
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,1 +1,4 @@
-"""Merkle tree comparison and repair between the owners of a partition."""
+"""Keeps the Merkle trees up to date, and records when they last matched a co-owner's.
+
+The comparison and the repair are in `dynamo.repair.passes`.
+"""

@@ -625,6 +625,10 @@ class MerkleStore(MerkleTrees):
         """Return the trees that gain an altered table, while only the headroom is left."""
         return self._gaining if self._gaining and not self.copy_room_bytes() else ()
 
+    def is_copy_paused(self, key: ItemKey) -> bool:
+        """Return whether an item is in one of the trees of `list_paused`."""
+        return self.name_of(key) in self.list_paused()
+
     def copy_room_bytes(self) -> int:
         return self._engine.copy_room_bytes()
 

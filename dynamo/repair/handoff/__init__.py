@@ -1,1 +1,6 @@
-"""Moves data to its owners, from fallback nodes and from former owners."""
+"""Moves data to its owners.
+
+hints, delivery        hinted handoff (Dynamo paper, section 4.6): stores and delivers hints
+copy_plan, transfers   a new owner copies the partitions that it gains in a ring change
+former_owner           a former owner hands off its records, and then deletes them
+"""

@@ -1,8 +1,14 @@
 """Hinted handoff: delivers stored hints when their owner is reachable (paper, section 4.6).
 
-Each owner has an AIMD send window, so a returning node is not overloaded. The governor's share
-scales the window to protect local clients. After a refusal or timeout, delivery pauses and restarts
-from the first remaining hint.
+    keep          stores a coordinator's hint (`hints`)
+    advance       starts a delivery when the hint's owner is linked
+    _fill_window  sends the owner its hints in key order, as ordinary replica writes
+    acknowledged  deletes a hint, and sends the next
+
+Each owner has a send window, which grows while its acknowledgements are fast and halves when one is
+slow (AIMD). A returning node is therefore not overloaded. The governor's share scales the window to
+protect local clients. After a refusal or timeout, delivery pauses and restarts from the first
+remaining hint.
 
 Invariant: a hint is deleted only after the owner's durable acknowledgement. Delivery is a merge, so
 repeating it after a crash is harmless.
@@ -133,6 +139,8 @@ class HintDelivery(PacedComponent):
     def handlers(self) -> dict[type[Any], Handler]:
         return {HintPut: self.keep}
 
+    # The life of a hint
+
     def keep(self, source: Source, message: HintPut, now: Instant) -> list[Effect]:
         """Store a hint. If its owner is linked (so only slow or full), schedule delivery."""
         self._note_waiting(now.monotonic_ms)
@@ -141,11 +149,10 @@ class HintDelivery(PacedComponent):
         return effects
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        """Readdress hints if the ring changed; otherwise start and continue deliveries."""
-        effects: list[Effect] = []
+        """Start a delivery for each linked owner that has hints, and continue the others."""
         self._readdress_ms = None
         self._note_waiting(now_ms)
-        if self._hints.needs_readdressing():
+        if self._hints.needs_readdressing():  # The ring has changed, and with it some owners.
             self._hints.readdress(self._absorb)
             self._readdress_ms = now_ms + READDRESS_MS
             return []
@@ -153,24 +160,101 @@ class HintDelivery(PacedComponent):
         for owner in sorted(self._hints.kept()):
             if owner in up and owner not in self._deliveries:
                 self._deliveries[owner] = _Delivery(now_ms)
+        effects: list[Effect] = []
         for owner, delivery in list(self._deliveries.items()):
-            if (late := _find_timed_out(delivery, now_ms)) is not None:
+            late = _find_timed_out(delivery, now_ms)
+            if late is not None:
                 delivery.failed.add(late.node)
                 self._pause(delivery, now_ms)
             effects += self._fill_window(owner, delivery, now_ms)
         return effects
 
+    def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
+        """Send hints until the window is full or the pass ends."""
+        effects: list[Effect] = []
+        share = self.job.governor.find_share(self.pace)
+        while now_ms >= delivery.resume_ms and delivery.may_send(share):
+            hint = self._next_hint(owner, delivery)
+            if hint is None:
+                if not delivery.in_flight:
+                    self._end_pass(owner, delivery, now_ms)
+                break
+            effects.append(self._send(_SentHint(hint, owner, [], now_ms), delivery))
+        return effects
+
+    def _next_hint(self, owner: NodeId, delivery: _Delivery) -> Hint | None:
+        """Return the next hint that is not already in flight."""
+        in_flight = {sent.hint.key for sent in delivery.in_flight.values()}
+        while True:
+            hint = next(delivery.page, None)
+            if hint is None:
+                page = self._hints.page(owner, delivery.after)
+                if not page:
+                    return None
+                delivery.after, delivery.page = page[-1].key, iter(page)
+            elif hint.key not in in_flight:
+                return hint
+
+    def _send(self, sent: _SentHint, delivery: _Delivery) -> Send:
+        id = self._next_id()
+        hint = sent.hint
+        delivery.in_flight[id] = sent
+        delivery.bytes += len(hint.record)
+        return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b""))
+
+    def _end_pass(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
+        """End the delivery, or restart it if hints were stored or changed behind its cursor."""
+        if owner in self._hints.kept() and not self._hints.page(owner, ItemKey(b"")):
+            self._hints.drop_corrupt(owner)
+        if owner in self._hints.kept():
+            delivery.restart()
+            self._oldest_ms[owner] = delivery.began_ms
+            delivery.resume_ms = delivery.began_ms = now_ms + NEXT_PASS_MS
+        else:
+            self._note_waiting(now_ms)
+            del self._deliveries[owner]
+
     def acknowledged(
         self, node: NodeId, id: int, record: bytes | None, whole: bool, now_ms: float
     ) -> list[Effect]:
-        """Finish with the delivered hint and send more."""
-        if (delivery := self._find_delivery(node, id)) is None:
+        """Delete a hint once its owner, and any co-owners that need it, have it on disk."""
+        delivery = self._find_delivery(node, id)
+        if delivery is None:
             return []
         sent = delivery.pop(id)
         delivery.adjust_window(sent.sent_ms, now_ms)
-        is_owner = node == sent.hint.owner
-        co_owners = self._choose_co_owners(sent.hint, delivery) if is_owner else sent.next_nodes
-        return self._copy_to_co_owners(sent.hint, co_owners, delivery, now_ms)
+        hint = sent.hint
+        is_owner = node == hint.owner
+        co_owners = self._choose_co_owners(hint, delivery) if is_owner else sent.next_nodes
+        copy = self._copy_to_co_owners(hint, co_owners, delivery, now_ms)
+        if copy is not None:
+            return [copy]  # Its acknowledgement calls this method again.
+        self._hints.delivered(hint)
+        return self._fill_window(hint.owner, delivery, now_ms)
+
+    def _choose_co_owners(self, hint: Hint, delivery: _Delivery) -> list[NodeId]:
+        """Return W-1 co-owners, usable ones first; none if no co-owner can have lost its disk."""
+        co_owners, needed = self._hints.list_co_owners(hint)
+        if self._always_linked.get(hint.owner, set()).issuperset(co_owners):
+            return []
+        usable = {self._hints.me, *self._up} - delivery.failed
+        return sorted(co_owners, key=lambda node: node not in usable)[:needed]
+
+    def _copy_to_co_owners(
+        self, hint: Hint, co_owners: list[NodeId], delivery: _Delivery, now_ms: float
+    ) -> Send | None:
+        """Give the hint to the co-owners in turn. Return the first copy that must be sent."""
+        for at, node in enumerate(co_owners):
+            if node == self._hints.me:
+                self._absorb(hint.key, hint.record)
+            elif node in self._up and node not in delivery.failed:
+                return self._send(_SentHint(hint, node, co_owners[at + 1 :], now_ms), delivery)
+            else:  # It becomes a hint for that co-owner.
+                self._hints.take(hint._replace(owner=node), b"", None, bounded=False)
+                self._schedule(node, now_ms)
+        return None
+
+    # Failures
 
     def refused(self, node: NodeId, id: int, cause: str, now_ms: float) -> list[Effect]:
         """Shrink the window and restart after a pause."""
@@ -190,6 +274,13 @@ class HintDelivery(PacedComponent):
             if any(sent.node == node for sent in delivery.in_flight.values()):
                 self._pause(delivery, now_ms)
         return []
+
+    def _pause(self, delivery: _Delivery, now_ms: float) -> None:
+        delivery.reset()
+        delivery.window = float(WINDOW_MIN)
+        delivery.resume_ms = now_ms + PAUSE_MS
+
+    # Bookkeeping
 
     def deadline(self) -> float | None:
         due = [_due_ms(delivery) for delivery in self._deliveries.values()]
@@ -219,87 +310,18 @@ class HintDelivery(PacedComponent):
             assert delivery.bytes == in_flight, "wrong count of bytes in flight"
 
     def _note_waiting(self, now_ms: float) -> None:
-        if (owners := self._hints.kept().keys()) != self._oldest_ms.keys():
+        """Keep `_oldest_ms` and `_always_linked` for exactly the owners that have hints."""
+        owners = self._hints.kept().keys()
+        if owners != self._oldest_ms.keys():
             self._oldest_ms = {owner: self._oldest_ms.get(owner, now_ms) for owner in owners}
             known = self._always_linked
             self._always_linked = {owner: known.get(owner, {*self._linked}) for owner in owners}
 
     def _schedule(self, owner: NodeId, now_ms: float) -> None:
-        """Call after storing a hint."""
+        """Begin a delivery soon if the owner of a hint that was just stored is linked."""
         self._note_waiting(now_ms)
         if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
             self._deliveries[owner] = _Delivery(now_ms + NEXT_PASS_MS)
-
-    def _choose_co_owners(self, hint: Hint, delivery: _Delivery) -> list[NodeId]:
-        """Return W-1 co-owners, usable ones first; none if no co-owner can have lost its disk."""
-        co_owners, needed = self._hints.list_co_owners(hint)
-        if self._always_linked.get(hint.owner, set()).issuperset(co_owners):
-            return []
-        usable = {self._hints.me, *self._up} - delivery.failed
-        return sorted(co_owners, key=lambda node: node not in usable)[:needed]
-
-    def _copy_to_co_owners(
-        self, hint: Hint, co_owners: list[NodeId], delivery: _Delivery, now_ms: float
-    ) -> list[Effect]:
-        """Send a delivered hint to the next co-owner. After the last, delete it and send more."""
-        for at, node in enumerate(co_owners):
-            if node == self._hints.me:
-                self._absorb(hint.key, hint.record)
-            elif node in self._up and node not in delivery.failed:
-                return [self._send(_SentHint(hint, node, co_owners[at + 1 :], now_ms), delivery)]
-            else:
-                self._hints.take(hint._replace(owner=node), b"", None, bounded=False)
-                self._schedule(node, now_ms)
-        self._hints.delivered(hint)
-        return self._fill_window(hint.owner, delivery, now_ms)
-
-    def _send(self, sent: _SentHint, delivery: _Delivery) -> Send:
-        id, hint = self._next_id(), sent.hint
-        delivery.in_flight[id] = sent
-        delivery.bytes += len(hint.record)
-        return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b""))
-
-    def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
-        """Send hints until the window is full or the pass ends."""
-        effects: list[Effect] = []
-        share = self.job.governor.find_share(self.pace)
-        while now_ms >= delivery.resume_ms and delivery.may_send(share):
-            hint = self._next_hint(owner, delivery)
-            if hint is None:
-                if not delivery.in_flight:
-                    self._end_pass(owner, delivery, now_ms)
-                break
-            effects.append(self._send(_SentHint(hint, owner, [], now_ms), delivery))
-        return effects
-
-    def _next_hint(self, owner: NodeId, delivery: _Delivery) -> Hint | None:
-        """Return the next hint that is not already in flight."""
-        in_flight = {sent.hint.key for sent in delivery.in_flight.values()}
-        while True:
-            hint = next(delivery.page, None)
-            if hint is None:
-                page = self._hints.page(owner, delivery.after)
-                if not page:
-                    return None
-                delivery.after, delivery.page = page[-1].key, iter(page)
-            elif hint.key not in in_flight:
-                return hint
-
-    def _end_pass(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
-        if owner in self._hints.kept() and not self._hints.page(owner, ItemKey(b"")):
-            self._hints.drop_corrupt(owner)
-        if owner in self._hints.kept():
-            delivery.restart()
-            self._oldest_ms[owner] = delivery.began_ms
-            delivery.resume_ms = delivery.began_ms = now_ms + NEXT_PASS_MS
-        else:
-            self._note_waiting(now_ms)
-            del self._deliveries[owner]
-
-    def _pause(self, delivery: _Delivery, now_ms: float) -> None:
-        delivery.reset()
-        delivery.window = float(WINDOW_MIN)
-        delivery.resume_ms = now_ms + PAUSE_MS
 
     def _find_delivery(self, node: NodeId, id: int) -> _Delivery | None:
         """Return the delivery that awaits this response."""

@@ -1,8 +1,9 @@
 """Copies the partitions that this node gains in a ring change from N-W+1 of their old owners.
 
-It uses the scans of `Rebuild`. A source must have persisted the joint epoch; until then it accepts
-old-ring writes that a scan could miss. Writes of the joint epoch reach the new owner directly.
-Progress is logged after the records, so a restart resumes the transfer.
+`CopyPlan` says which partitions those are, and the scans of `Rebuild` read them. A source must have
+persisted the joint epoch; until then it accepts old-ring writes that a scan could miss. Writes of
+the joint epoch reach the new owner directly. Progress is logged after the records, so a restart
+resumes the transfer.
 
 A table that is created meanwhile has only joint writes, so finished partitions stay finished. The
 others include it, because an earlier incarnation of this node may have lost such writes.
@@ -18,10 +19,9 @@ The replacement of a dead member even uses part of the reserve, because tombston
 
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from dynamo.component import Decision, OnDurable
-from dynamo.config import TableConfig
 from dynamo.messages.kv import (
     DIFFERENCE_SCAN,
     REGISTER_SCAN,
@@ -30,15 +30,12 @@ from dynamo.messages.kv import (
     RegisterScan,
 )
 from dynamo.messages.registry import Message
-from dynamo.model.placements import Placement
-from dynamo.model.schema import CopyStart, Resize
-from dynamo.model.system_tables import SHARED_REGISTERS
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL, RecordStore
+from dynamo.repair.handoff.copy_plan import CopyPlan
 from dynamo.repair.recovery.rebuild import SCANS_MAX, Rebuild, decode_partitions, encode_partitions
-from dynamo.ring.joint import leaving, must_copy
+from dynamo.ring.joint import must_copy
 from dynamo.ring.ring import Ring
-from dynamo.ring.space import count_moves, is_relieved
 
 COPIED = "copied partitions"
 """Metadata name of the epoch in which the copying began, followed by the copied partitions."""
@@ -53,6 +50,16 @@ PAGE_ROOM_BYTES = 2 << 20
 """The disk space that is set aside for each page in flight."""
 
 
+class EpochStatus(Protocol):
+    """Implemented by `ReconfigurationManager`."""
+
+    def holds_change(self, node: NodeId) -> bool:
+        """Return whether a node has persisted the joint epoch."""
+
+    def knows_all_tables(self) -> bool:
+        """Return whether no earlier incarnation can have stored a table that this one lacks."""
+
+
 class Transfers(Rebuild):
     """The partitions that this node gains and has not yet copied."""
 
@@ -61,72 +68,45 @@ class Transfers(Rebuild):
 
     def __init__(
         self,
-        me: NodeId,
-        old: Ring,
-        new: Ring,
-        tables: tuple[TableConfig, ...],
-        copied: frozenset[PartitionId],
-        holds: Callable[[NodeId], bool],
-        next_id: Callable[[], int],
+        plan: CopyPlan,
         store: RecordStore,
-        resizes: tuple[Resize, ...] = (),
-        lost: frozenset[NodeId] = frozenset(),
-        start: CopyStart | None = None,
-        kept: frozenset[PartitionId] = frozenset(),
-        pack_leaves: Callable[[NodeId, PartitionId], PackedLeaves | None] | None = None,
+        epochs: EpochStatus,
         *,
-        knows_all_tables: Callable[[], bool],
+        next_id: Callable[[], int],
+        pack_leaves: Callable[[NodeId, PartitionId], PackedLeaves | None],
+        copied: frozenset[PartitionId] = frozenset(),
+        kept: frozenset[PartitionId] = frozenset(),
     ) -> None:
-        """`copied` and `kept` are the progress from before a restart. `holds` returns whether a
-        node has persisted the joint epoch. `start` defaults to the epoch of `old`. `pack_leaves`
-        returns None for a source that cannot send differences."""
+        """`pack_leaves` returns None for a source that cannot send differences. `copied` and
+        `kept` are the progress from before a restart."""
+        super().__init__(
+            plan.me,
+            plan.old,
+            tables=(),
+            missing=plan.gained - copied,
+            next_id=next_id,
+            has_room=self._has_room_for_page,
+            holds=self._holds_change,
+            lost=plan.epoch.lost,
+        )
+        self._plan = plan
+        self._store = store
+        self._epochs = epochs
         self._pack_leaves = pack_leaves
-        self._first_epoch = start.epoch if start else old.epoch
-        self._new, self._store, self._tables = new, store, tables
-        self.only_tables = tuple(resize.table for resize in resizes)
+        self.only_tables = tuple(resize.table for resize in plan.resizes)
         """The strong tables to copy; empty for the whole partition."""
-        self._moves = sorted(
-            {(each.before, each.after, each.w) for each in resizes} or _list_moves(tables)
-        )
-        """The old placement, the new one and the old W."""
-        older = [table for table in tables if start is None or table.id < start.next_id]
-        self._new_moves = set() if resizes else _list_moves(tables) - _list_moves(older)
-        """Those that only the tables created during the change have."""
-        self._recopied = {each.before for each in resizes if each.is_recopy}
-        self.gained = frozenset(
-            partition
-            for n, n_after, _ in self._moves
-            for partition in new.primaries_of(me, n_after)
-            if (owners := old.preference_list(partition, n)) != (me,)
-            and must_copy(me, owners, new.preference_list(partition, n_after), n in self._recopied)
-        )
-        missing = self.gained - copied
-        # A full disk admits these small tables: no node frees space while their resize lasts.
-        is_small = bool(resizes) and all(each.name in SHARED_REGISTERS for each in resizes)
-        moves = [count_moves(old, n, new, n_after) for n, n_after, _ in self._moves]
-        self._keeps_headroom = not (is_small or is_relieved(me, moves))
-        # So does a lower N: the remaining owners copy only the writes that they have missed.
-        is_lowering = bool(resizes) and all(move.gives and not move.takes for move in moves)
-
-        def has_room() -> bool:
-            if (refusal := store.refusal()) is None:
-                return not self._lacks_headroom(len(self._scans) * PAGE_ROOM_BYTES)
-            if self._replaces_dead() and store.has_repair_reserve():
-                return True
-            return refusal != MEMORY_FULL and (is_small or (is_lowering and store.has_reserve()))
-
-        super().__init__(me, old, (), missing, next_id, has_room, holds=holds, lost=lost)
-        self.total = len(self.gained)
+        self.gained = plan.gained
+        self.total = len(plan.gained)
+        self.done = plan.gained & copied
         self._syncing: set[PartitionId] = set()
-        self.done, self._kept = self.gained & copied, self.gained & kept
+        """Partitions that are copied, but not yet durably."""
+        self._kept = plan.gained & kept
         self._up: set[NodeId] = set()
-        self._leaving = frozenset(leaving(old, new)) - lost
-        self._replaced = frozenset(() if me in old.names else leaving(old, new))
+        """The linked nodes that have persisted the joint epoch."""
+        self._leaving = plan.leavers - plan.epoch.lost
         self._late_leavers = frozenset[NodeId]()
         self._unlinked_leavers = frozenset[NodeId]()
         self._began_ms: float | None = None
-        self.knows_all_tables = knows_all_tables
-        """Returns whether no earlier incarnation can have stored a table that this one lacks."""
         self._may_begin = True
 
     def keep_finished(self, previous: "Transfers") -> None:
@@ -141,12 +121,11 @@ class Transfers(Rebuild):
         """Keep what an earlier epoch of the same ring change has copied for the same tables."""
         copied = (previous._kept | previous.done | previous._syncing) & self.gained
         self._kept = frozenset(
-            at for at in copied if self._list_gains(at) <= previous._list_gains(at)
+            at
+            for at in copied
+            if self._plan.list_placements(at) <= previous._plan.list_placements(at)
         )
         self._store.put_meta(KEPT, self._encode_progress(self._kept))
-
-    def _list_gains(self, partition: PartitionId) -> set[Placement]:
-        return {n for n, _, _ in self._moves if self._me in self._new.preference_list(partition, n)}
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = {node for node in up if self._holds_epoch(node)}
@@ -154,10 +133,10 @@ class Transfers(Rebuild):
             self._began_ms = now_ms
         is_waiting = now_ms - self._began_ms < LEAVER_WAIT_MS
         self._late_leavers = self._leaving & (up - self._up) if is_waiting else frozenset()
-        unlinked = frozenset() if is_waiting or not self._new_moves else self._leaving - up
+        unlinked = frozenset() if is_waiting or not self._plan.new_moves else self._leaving - up
         self._needs_recount |= unlinked != self._unlinked_leavers
         self._unlinked_leavers = unlinked
-        self._may_begin = self.knows_all_tables()
+        self._may_begin = self._epochs.knows_all_tables()
         return super().advance(self._up, now_ms)
 
     def _pick_source(self, partition: PartitionId, up: set[NodeId], now_ms: float) -> NodeId | None:
@@ -180,7 +159,7 @@ class Transfers(Rebuild):
                 self._ring.preference_list(partition, n),
                 ring.preference_list(partition, n),
             )
-            for table in self._tables
+            for table in self._plan.tables
             if table.id in tables
             for n in table.quorum_groups
         )
@@ -189,13 +168,29 @@ class Transfers(Rebuild):
         paused = {"paused": True} if self._copied and self._lacks_headroom() else {}
         return {"transfers": {"copied": len(self._kept | self.done), "of": self.total, **paused}}
 
+    def _holds_change(self, node: NodeId) -> bool:
+        """No source counts while the change is pending, because writes then skip the new owners."""
+        return not self._plan.epoch.is_pending and self._epochs.holds_change(node)
+
+    def _has_room_for_page(self) -> bool:
+        refusal = self._store.refusal()
+        if refusal is None:
+            return not self._lacks_headroom(len(self._scans) * PAGE_ROOM_BYTES)
+        if self._replaces_dead() and self._store.has_repair_reserve():
+            return True
+        if refusal == MEMORY_FULL:
+            return False
+        return self._plan.is_small or (self._plan.is_lowering and self._store.has_reserve())
+
     def _replaces_dead(self) -> bool:
-        return not self._replaced <= self._up
+        """Return whether this node joins while a member that it cannot copy from leaves."""
+        is_joining = self._me not in self._plan.old.names
+        return is_joining and not self._plan.leavers <= self._up
 
     def _lacks_headroom(self, in_flight_bytes: int = 0) -> bool:
         if self._replaces_dead():
             return False
-        return self._keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
+        return self._plan.keeps_headroom and self._store.copy_room_bytes() <= in_flight_bytes
 
     def _on_complete(self, partition: PartitionId) -> list[Decision]:
         self._log_progress(frozenset([partition]))
@@ -209,7 +204,7 @@ class Transfers(Rebuild):
 
     def _encode_progress(self, partitions: frozenset[PartitionId]) -> bytes:
         listed = encode_partitions(tuple(sorted(partitions)))
-        return self._first_epoch.to_bytes(EPOCH_BYTES, "big") + listed
+        return self._plan.epoch.copy_start.epoch.to_bytes(EPOCH_BYTES, "big") + listed
 
     def _on_durable(self, copied: frozenset[PartitionId], now_ms: float) -> list[Decision]:
         self._syncing -= copied
@@ -217,15 +212,17 @@ class Transfers(Rebuild):
         return []
 
     def _required_sources(self, partition: PartitionId) -> Iterator[tuple[Sequence[NodeId], int]]:
-        for n, n_after, w in self._moves:
-            old = self._ring.preference_list(partition, n)
-            new = self._new.preference_list(partition, n_after)
-            if must_copy(self._me, old, new, n in self._recopied):
-                # Departing owners first: their data will soon be unavailable.
-                others = sorted((node for node in old if node != self._me), key=new.__contains__)
-                if (n, n_after, w) in self._new_moves:  # A dead node must not block its removal.
-                    others = [node for node in others if node not in self._unlinked_leavers]
-                yield others, min(max(len(old) - w + 1, 1), len(others))
+        plan = self._plan
+        for move in plan.moves:
+            if not plan.must_copy(partition, move):
+                continue
+            old = plan.old.preference_list(partition, move.before)
+            new = plan.new.preference_list(partition, move.after)
+            # Departing owners first: their data will soon be unavailable.
+            others = sorted((node for node in old if node != self._me), key=new.__contains__)
+            if move in plan.new_moves:  # A dead node must not block its removal.
+                others = [node for node in others if node not in self._unlinked_leavers]
+            yield others, min(max(len(old) - move.w + 1, 1), len(others))
 
     def _build_scan(
         self, id: int, source: NodeId, partition: PartitionId, after: ItemKey
@@ -260,10 +257,6 @@ class Transfers(Rebuild):
         if not self._may_begin:
             return "waits for a majority of the members to confirm the epoch"
         return f"waits for its turn, {max(SCANS_MAX, len(self._active_scans()))} at a time"
-
-
-def _list_moves(tables: Sequence[TableConfig]) -> set[tuple[Placement, Placement, int]]:
-    return {(group, group, table.w_least) for table in tables for group in table.quorum_groups}
 
 
 def decode_copied(value: bytes | None, epoch: int) -> frozenset[PartitionId]:

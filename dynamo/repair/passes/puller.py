@@ -1,10 +1,13 @@
-"""The initiator's side of a pass with one co-owner (design/repair.md#passes).
+"""The initiator's side of a pass with one co-owner (paper, section 4.7; design/repair.md#passes).
 
-    summaries ─▶ roots ─▶ pause ─▶ branches ─▶ pause ─▶ leaves ─▶ pause, compare them again
-      ─▶ in a large tree, pull their recently written items and compare them again
-      ─▶ if there are few, compute their keys from the sketches, fetch those and compare again
-      ─▶ send the hashes of the local items under them ─▶ merge the records that come back
-      ─▶ pause ─▶ fetch those of which only a header came, unless they have arrived meanwhile
+    survey      compares a summary of all shared trees, and then their roots
+    _descend    compares the branches of the trees that differ, and then their leaves
+    _pull_tree  sends the hashes of the local items under those leaves, and merges the records that
+                come back. If only a record's header comes, it fetches the record if it is needed.
+
+A write that is still in flight also makes hashes differ, so the pass pauses and compares again
+before it pulls. In a large tree, it first pulls the recently written items, and then those whose
+keys it can compute from the trees' sketches. That often saves the scan of the partition.
 
 Invariant: when a tree is complete, this node has merged everything that the peer had in it when the
 pass began. Each leaf was equal at some later time, apart from records already merged, or empty at
@@ -95,6 +98,8 @@ ALL_LEAVES = pack_leaves(range(LEAVES))
 Response = TypeVar("Response")
 Rows: TypeAlias = list[tuple[ItemKey, bytes]]
 Node: TypeAlias = tuple[TreeName, int]
+Leaves: TypeAlias = dict[TreeName, list[int]]
+"""The numbers of the differing leaves, for each tree that has any."""
 
 
 class PassFailed(Exception):
@@ -167,14 +172,16 @@ class Puller:
         self._located: set[TreeName] = set()
 
     def survey(self, names: list[TreeName], with_vectors: AbstractSet[TreeName]) -> Steps[None]:
-        """Compare the roots, and queue tasks for the trees that differ."""
+        """Compare the roots, and queue tasks for the trees that differ.
+
+        For the trees in `with_vectors`, tombstone GC also needs the peer's seen vectors.
+        """
         names = [name for name in names if name[0] in self._host.ready]
-        plain = yield from self._compare_summaries([n for n in names if n not in with_vectors])
-        differing: list[TreeName] = []
-        for wanted, group in (HASHES, plain), (VECTORS, [n for n in names if n in with_vectors]):
-            unequal = yield from self._compare([(name, ROOT) for name in group], wanted)
-            differing += [name for name, _ in unequal]
-            self._complete(name for name in group if (name, ROOT) not in unequal)
+        vectored = [name for name in names if name in with_vectors]
+        plain = [name for name in names if name not in with_vectors]
+        plain = yield from self._compare_summaries(plain)
+        differing = yield from self._compare_roots(plain, HASHES)
+        differing += yield from self._compare_roots(vectored, VECTORS)
         if differing:
             yield self._in_flight
         for first in range(0, len(differing), self.trees_at_once):
@@ -212,31 +219,57 @@ class Puller:
         self._complete(matched)
         return [name for name in names if name not in matched]
 
+    def _compare_roots(self, names: list[TreeName], wanted: int) -> Steps[list[TreeName]]:
+        """Complete the trees whose roots are equal, and return those that differ."""
+        unequal = yield from self._compare([(name, ROOT) for name in names], wanted)
+        self._complete(name for name in names if (name, ROOT) not in unequal)
+        return [name for name, _ in unequal]
+
     def _descend(self, names: list[TreeName]) -> Steps[None]:
-        """Find the leaves that still differ after writes in flight have arrived."""
-        names = [name for name in names if self._may_copy(name)] if self.is_local else names
-        empty = [name for name in names if self._needs_all_leaves(name)]
-        self.tasks += [self._pull_tree(name, ALL_LEAVES) for name in empty]
-        names = [name for name in names if name not in empty]
+        """Find the leaves in which these trees differ, and queue a pull of their items."""
+        if self.is_local:
+            names = [name for name in names if self._may_copy(name)]
+        names = self._pull_empty_trees(names)
+        leaves = yield from self._find_leaves(names)
+        leaves = yield from self._recheck_leaves(leaves)
+        self._complete(name for name in names if name not in leaves)
+        for name, differing in leaves.items():
+            self.tasks.append(self._pull_tree(name, pack_leaves(differing)))
+
+    def _pull_empty_trees(self, names: list[TreeName]) -> list[TreeName]:
+        """Queue a pull of each tree that needs no descent, and return the other trees."""
+        others = []
+        for name in names:
+            if self._needs_all_leaves(name):
+                self.tasks.append(self._pull_tree(name, ALL_LEAVES))
+            else:
+                others.append(name)
+        return others
+
+    def _find_leaves(self, names: list[TreeName]) -> Steps[Leaves]:
+        """The paper's descent: compare the children of the nodes that differ, level by level."""
         nodes = [(name, ROOT) for name in names]
-        while nodes and nodes[0][1] < FIRST_LEAF:
+        while _is_above_leaves(nodes):
             unequal = yield from self._compare(nodes, CHILDREN)
             nodes = yield from self._list_lacking(unequal)
-            if nodes and nodes[0][1] < FIRST_LEAF and not self.is_local:
+            if _is_above_leaves(nodes) and not self.is_local:
                 yield self._in_flight
-        leaves = _group_leaves(nodes)
+        return _group_leaves(nodes)
+
+    def _recheck_leaves(self, leaves: Leaves) -> Steps[Leaves]:
+        """Return the leaves that still differ after the writes in flight have arrived."""
         doubted = [name for name in leaves if self._is_doubted(name, leaves[name])]
         for _ in range(RECHECKS):
             if not doubted:
                 break
             yield self._in_flight
-            late = [(name, FIRST_LEAF + leaf) for name in doubted for leaf in leaves[name]]
-            again = _group_leaves((yield from self._compare(late, HASHES)))
-            shrunk = [name for name in again if len(again[name]) < len(leaves[name])]
-            leaves = {name: each for name, each in leaves.items() if name not in doubted} | again
-            doubted = shrunk
-        self._complete(name for name in names if name not in leaves)
-        self.tasks += [self._pull_tree(name, pack_leaves(each)) for name, each in leaves.items()]
+            nodes = [(name, FIRST_LEAF + leaf) for name in doubted for leaf in leaves[name]]
+            unequal = yield from self._compare(nodes, HASHES)
+            remaining = _group_leaves(unequal)
+            certain = {name: leaves[name] for name in leaves if name not in doubted}
+            doubted = [name for name in remaining if len(remaining[name]) < len(leaves[name])]
+            leaves = certain | remaining
+        return leaves
 
     def _needs_all_leaves(self, name: TreeName) -> bool:
         """Return whether to skip the descent, because the local tree is empty."""
@@ -321,27 +354,36 @@ class Puller:
         pulling.add(name)
         self.unequal[name] = leaves
         try:
-            yield from self._rest()
-            tree = self._trees.tree(name)
-            has_few_misses = False
-            if tree is not None and tree.is_large():  # a small tree's scan costs less than these
-                has_few_misses = count_leaves(leaves) <= FEW_LEAVES
-                if has_few_misses or (self.is_local and tree.is_dense()):
-                    leaves = yield from self._pull_recent(name, leaves)
-                if self.has_sketches and 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
-                    leaves = yield from self._pull_located(name, tree, leaves)
-            after, until = partition_bounds(name[0])
-            while leaves and after < until and self._may_copy(name):
-                fetched = self.fetched
-                after = yield from self._pull_page(name, leaves, after, until)
-                # A local peer that is the one behind repairs itself meanwhile.
-                if has_few_misses and (self.is_local or self.fetched > fetched) and after < until:
-                    leaves = yield from self._compare_leaves(name, leaves, {})
+            yield from self._pull_leaves(name, leaves)
         finally:
             pulling.remove(name)
         self._complete([name])
-        if not (yield from self._compare([(name, ROOT)], HASHES)) and name not in self.failed:
+        unequal = yield from self._compare([(name, ROOT)], HASHES)
+        if not unequal and name not in self.failed:
             self._state.in_sync.differences.record_equal(self.peer, name)
+
+    def _pull_leaves(self, name: TreeName, leaves: bytes) -> Steps[None]:
+        """Scan the partition page by page, and merge the peer's items under these leaves.
+
+        In a large tree, two shortcuts first try to find the items without a scan.
+        """
+        yield from self._rest()
+        tree = self._trees.tree(name)
+        has_few_misses = False
+        if tree is not None and tree.is_large():
+            has_few_misses = count_leaves(leaves) <= FEW_LEAVES
+            if has_few_misses or (self.is_local and tree.is_dense()):
+                leaves = yield from self._pull_recent(name, leaves)
+            if self.has_sketches and 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
+                leaves = yield from self._pull_located(name, tree, leaves)
+        after, until = partition_bounds(name[0])
+        while leaves and after < until and self._may_copy(name):
+            fetched = self.fetched
+            after = yield from self._pull_page(name, leaves, after, until)
+            # A local peer that is the one behind repairs itself meanwhile.
+            may_be_equal = self.is_local or self.fetched > fetched
+            if has_few_misses and may_be_equal and after < until:
+                leaves = yield from self._compare_leaves(name, leaves, {})
 
     def _rest(self) -> Steps[None]:
         """Wait for the next step if this one is over. All tasks of all passes share the steps."""
@@ -514,8 +556,13 @@ class Puller:
         host.delete_collected(self.peer, name, rows)
 
 
-def _group_leaves(nodes: Iterable[Node]) -> dict[TreeName, list[int]]:
-    leaves: dict[TreeName, list[int]] = {}
+def _is_above_leaves(level: list[Node]) -> bool:
+    """Return whether a level has any nodes, and they have children."""
+    return bool(level) and level[0][1] < FIRST_LEAF
+
+
+def _group_leaves(nodes: Iterable[Node]) -> Leaves:
+    leaves: Leaves = {}
     for name, node in nodes:
         leaves.setdefault(name, []).append(node - FIRST_LEAF)
     return leaves

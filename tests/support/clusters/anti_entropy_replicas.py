@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from fakes.fixed_governor import CountedJob
+from fakes.lone_replica import build_replica
 from samples.records import item, record
 
 from dynamo.config import PRESETS, TableConfig
@@ -24,7 +25,6 @@ from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.state import build_repair_state
-from dynamo.replica.replica import Replica
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
@@ -64,18 +64,13 @@ class Owner:
         state = build_repair_state(self.engine, ring, IdleWriter(name), tables)
         self.trees = state.trees
         by_id = {table.id: table for table in tables}
-        replica = Replica(
+        replica = build_replica(
             self.trees,
-            by_id,
-            WINDOW,
-            self.ready,
-            self.metrics,
-            lambda _, history: history,
             state.stable_vectors,
-            on_refused=lambda key: None,
-            on_patch_refused=lambda key: None,
-            is_paused=lambda key: False,
-            may_unblock_gc=lambda partition: False,
+            self.ready,
+            tables=by_id,
+            window=WINDOW,
+            metrics=self.metrics,
         )
         self.replica = replica
         ids = count(first)

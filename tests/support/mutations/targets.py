@@ -17,7 +17,7 @@ def _count_both_rings_as_one(self, partition, n, needed):
 
 def _count_only_staying_sources(self, partition):
     """At N=3 and W=2, this is correct while two old owners stay."""
-    staying = self._new.preference_list(partition, self._new.n_max)
+    staying = self._plan.new.preference_list(partition, self._plan.new.n_max)
     for sources, needed in _required_sources(self, partition):
         chosen = [node for node in sources if node in staying] or sources[:1]
         yield chosen, min(needed, len(chosen))

@@ -54,13 +54,13 @@ class Properties:
         on_durable, build_scan = Transfers._on_durable, Transfers._build_scan
 
         def note(transfers, copied, now_ms):
-            self._copied |= {(transfers._me, at): transfers._new.epoch for at in copied}
+            self._copied |= {(transfers._me, at): transfers._plan.new.epoch for at in copied}
             return on_durable(transfers, copied, now_ms)
 
         def check(transfers, id, source, partition, after):
             scan = build_scan(transfers, id, source, partition, after)
             if type(scan) is ReplicaScan and (transfers._me, partition) in self._copied:
-                self._check_copy(transfers._me, partition, transfers._new.epoch)
+                self._check_copy(transfers._me, partition, transfers._plan.new.epoch)
             return scan
 
         patch.setattr(Transfers, "_on_durable", note)

@@ -4,6 +4,8 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
+from fakes.lone_replica import build_replica
+
 from dynamo.config import TableConfig, builtin
 from dynamo.coordination.identity import Identity
 from dynamo.coordination.state import CoordinatorState
@@ -18,7 +20,6 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records import codec, expiry, reaping, touch_scope
 from dynamo.records import record as records
 from dynamo.repair.gc.stable_vectors import StableVectors
-from dynamo.replica.replica import Replica
 from dynamo.ring.joint import Rings
 from dynamo.testing.cluster.in_memory import InMemoryCluster
 
@@ -172,18 +173,8 @@ class Nodes:
 
     def _open_replica(self, node):
         tables, vectors = {1: self._config.tables[0]}, self._load_vectors(node)
-        return Replica(
-            Store(node.data),
-            tables,
-            self.window,
-            (),
-            self._metrics,
-            None,
-            vectors,
-            on_refused=lambda key: None,
-            on_patch_refused=lambda key: None,
-            is_paused=lambda key: False,
-            may_unblock_gc=lambda partition: False,
+        return build_replica(
+            Store(node.data), vectors, (), tables=tables, window=self.window, metrics=self._metrics
         )
 
     def _load_vectors(self, node):

@@ -508,9 +508,8 @@ def test_a_tree_that_is_paused_during_its_last_page_does_not_match() -> None:
     while not world.held("n1"):
         world.pass_ms(PAUSE_MS)
     owner.engine.refusal, owner.engine.has_repair_reserve = lambda: DISK_FULL, lambda: True
-    owner.trees.gc_repairs_through, owner.replica.may_unblock_gc = 0, owner.trees.may_unblock_gc
+    owner.trees.gc_repairs_through = 0
     owner.trees._gaining, owner.engine.copy_room_bytes = set(owner.trees.names()), lambda: 0
-    owner.replica.is_paused = lambda key: True
     world.pass_ms(RETRY_MS)
     assert len(world.held("n1")) == SLICE_ROWS
     assert not world.in_sync("n1")

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from clusters.hint_holder import damage
+from fakes.lone_replica import build_replica
 from fakes.read_counter import count_reads
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -42,7 +43,6 @@ from dynamo.repair.passes.responder import PAGE_BYTES_MAX
 from dynamo.repair.passes.service import DEFERRAL_MS_MAX
 from dynamo.repair.passes.tasks import TASKS_MAX
 from dynamo.repair.state import build_repair_state
-from dynamo.replica.replica import Replica
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.testing.cluster.cluster import build_first_ring
 
@@ -71,18 +71,13 @@ class Node:
         self.trees = self.state.trees
         while self.trees.unbuilt_count():
             self.trees.grow()
-        replica = Replica(
+        replica = build_replica(
             self.trees,
-            {table.id: table for table in tables},
-            RetryWindow(Limits().operations_max, Limits().retry_window_ms),
-            self.ready,
-            metrics,
-            lambda _, history: history,
             self.state.stable_vectors,
-            on_refused=lambda key: None,
-            on_patch_refused=lambda key: None,
-            is_paused=lambda key: False,
-            may_unblock_gc=lambda partition: False,
+            self.ready,
+            tables={table.id: table for table in tables},
+            window=RetryWindow(Limits().operations_max, Limits().retry_window_ms),
+            metrics=metrics,
         )
         self.absorb, ids = replica.repair, count(1).__next__
         self.local = SimpleNamespace(

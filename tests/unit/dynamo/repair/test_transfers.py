@@ -1,6 +1,7 @@
 """A new owner copies from old owners that have the joint epoch."""
 
 from itertools import count
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -8,10 +9,13 @@ from fakes.fixed_governor import CountedJob
 
 from dynamo.component import OnDurable
 from dynamo.config import TableConfig
+from dynamo.membership.topology import Topology
 from dynamo.messages.events import Send
 from dynamo.messages.kv import REPLICA_PAGE, ReplicaPage, ReplicaScan
+from dynamo.model.schema import NO_SCHEMA
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import DISK_FULL
+from dynamo.repair.handoff.copy_plan import CopyPlan
 from dynamo.repair.handoff.transfers import COPIED, LEAVER_WAIT_MS, Transfers, decode_copied
 from dynamo.repair.recovery.rebuild import SCAN_TIMEOUT_MS, SCANS_MAX
 from dynamo.ring.ring import Member, Ring
@@ -46,6 +50,27 @@ class ManualSyncStore(MemoryEngine):
                 token.then(0.0)
 
 
+def build_plan(me: NodeId, old: Ring, new: Ring, tables: tuple[TableConfig, ...]) -> CopyPlan:
+    """All the tables are older than the change."""
+    schema = NO_SCHEMA._replace(next_id=max(table.id for table in tables) + 1)
+    return CopyPlan(me, Topology(old, new, voters=(), change="", schema=schema), tables)
+
+
+def build_transfers(
+    plan: CopyPlan, store: MemoryEngine, holding: set[NodeId], copied: frozenset[PartitionId]
+) -> Transfers:
+    """`holding` is the live set of the nodes that have the joint epoch."""
+    epochs = SimpleNamespace(holds_change=holding.__contains__, knows_all_tables=lambda: True)
+    return Transfers(
+        plan,
+        store,
+        epochs,
+        next_id=count(4, 4).__next__,
+        pack_leaves=lambda source, partition: None,
+        copied=copied,
+    )
+
+
 class JoiningNode:
     """Transfers of a node that takes the place of n1."""
 
@@ -59,19 +84,10 @@ class JoiningNode:
         target = ring(NEW, *OLD[1:], partitions=partitions)
         if is_leaving:
             target = Ring(2, partitions, target.members[1:], ((NEW, *OLD[1:], NAMES[4]),), 3)
-        ids = count(4, 4)
         self.holding, self.up, self.store = set(OLD), set(OLD), ManualSyncStore()
-        self.transfers = Transfers(
-            NEW,
-            ring(*OLD, partitions=partitions),
-            target,
-            tables or (ONE,),
-            copied,
-            self.holding.__contains__,
-            lambda: next(ids),
-            self.store,
-            knows_all_tables=lambda: True,
-        )
+        old = ring(*OLD, partitions=partitions)
+        plan = build_plan(NEW, old, target, tables or (ONE,))
+        self.transfers = build_transfers(plan, self.store, self.holding, copied)
         self.transfers.on_copied = lambda partition, sources: None
         self.now_ms = 0.0
         self.requests: list[tuple[NodeId, ReplicaScan]] = []
@@ -172,17 +188,8 @@ def test_each_table_has_its_own_old_owners() -> None:
 
 
 def test_unchanged_owner_copies_nothing() -> None:
-    staying = Transfers(
-        OLD[1],
-        ring(*OLD),
-        ring(NEW, *OLD[1:]),
-        (ONE,),
-        frozenset(),
-        lambda _: True,
-        lambda: 0,
-        ManualSyncStore(),
-        knows_all_tables=lambda: True,
-    )
+    plan = build_plan(OLD[1], ring(*OLD), ring(NEW, *OLD[1:]), (ONE,))
+    staying = build_transfers(plan, ManualSyncStore(), set(NAMES), frozenset())
     assert staying.total == 0
     assert staying.lacking() == {}
 
