@@ -252,9 +252,16 @@ async def test_only_the_requests_of_clients_count_as_load(cluster, db, monkeypat
     monkeypatch.setattr("dynamo.pacing.INTERVAL_MS", inf)
     monkeypatch.setattr("dynamo.pacing.SAMPLE_MS", 0.0)
     await asyncio.gather(*(store.read(slot, soon(store)) for _ in range(200)))
-    for table, expected in ((rows, False), (plain, True)):
+
+    async def put_rows(table):
         await other.put_rows([(Slot(table, b"%d" % at), b"v") for at in range(200)], soon(other))
-        assert governor.has_clients == expected
+
+    await put_rows(rows)
+    assert not governor.has_clients
+    # Only a frame's last message is sampled. All rows may share a frame that ends with a repair's.
+    async with asyncio.timeout(60):
+        while not governor.has_clients:
+            await put_rows(plain)
 
 
 async def test_the_nodes_expire_items_without_any_maintainer(db):
