@@ -8,15 +8,19 @@ from typing import Final
 
 from dynamo.errors import Code, Failure
 from dynamo.messages.strong import AS_FIELD, Increment
-from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import OperationId
 from dynamo.reasons import Reason
-from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RetryWindow, operation_stamp
-from dynamo.records.restamping import restamp
 from dynamo.strong.integers import is_int64, read_integer, write_integer
 from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, prune_receipts
-from dynamo.strong.register import ChangeOutcome, Register, RegisterChange, Verdict, find_version
+from dynamo.strong.register import (
+    ChangeOutcome,
+    Register,
+    RegisterChange,
+    Verdict,
+    find_version,
+    restamp_key,
+)
 from dynamo.util.tuples import new_tuple
 
 NEEDS_UPGRADE: Final = Failure(
@@ -97,13 +101,9 @@ def record_receipt(
     register: Register, operation: OperationId, verdict: Verdict, number: int, window: RetryWindow
 ) -> tuple[bytes, int]:
     """Return the register's receipts with a new one, and its floor over those that were dropped."""
-    stamp = operation_stamp(operation)
-    if is_keyed(operation):  # after clocks were set back, the key would be forgotten first
-        newest = register.newest_stamp
-        if (newest - stamp) >> LOGICAL_BITS > window.retry_window_ms:
-            operation = restamp(operation, newest + 1)
-    receipts = add_receipt(register.receipts, new_tuple(Receipt, (operation, verdict, number)))
-    receipts, dropped = prune_receipts(receipts, stamp, window.retry_window_ms)
+    receipt = new_tuple(Receipt, (restamp_key(register, operation, window), verdict, number))
+    receipts = add_receipt(register.receipts, receipt)
+    receipts, dropped = prune_receipts(receipts, operation_stamp(operation), window.retry_window_ms)
     return receipts, max(register.floor, dropped)
 
 

@@ -188,12 +188,10 @@ class Proposer:
         state. `expiry_clock_ms` is the wall clock against which values expire."""
         self._state, self._me, self._held = state, proposer, held
         self._requests, self._timers, self._next_id = requests, timers, next_id
-        self._random_below, self._window, self._expiry_clock_ms = (
-            random_below,
-            window,
-            expiry_clock_ms,
-        )
-        self._wide_window = window._replace(operations_max=RETRIED_FACTOR * window.operations_max)
+        self._random_below = random_below
+        self._expiry_clock_ms = expiry_clock_ms
+        # Callers without slots may all be waiting, as after a failover.
+        self._window = window._replace(operations_max=RETRIED_FACTOR * window.operations_max)
         self._check_entry = check_entry
         self._round_trips: RoundTrips = state.peers.round_trips
         self._items: dict[ItemKey, _ItemQueue] = {}
@@ -511,9 +509,8 @@ class Proposer:
             return decide_increment(register, change, request.increment, self._window)
         if request.edit is not None:
             return decide_edit(register, change, request.edit, self._window)
-        if self._state.protocol < V_PUT_RECEIPTS:  # an older proposer would miss a put's receipt
-            return decide(register, change, self._wide_window, uses_slots=False)
-        return decide(register, change, self._window)
+        uses_slots = self._state.protocol >= V_PUT_RECEIPTS  # an older proposer misses a receipt
+        return decide(register, change, self._window, uses_slots=uses_slots)
 
     def _refuse(
         self, item: _ItemQueue, request: StrongRequest, before: Register, after: Register

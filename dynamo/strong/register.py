@@ -41,6 +41,7 @@ from dynamo.strong.receipts import (
     list_receipts,
     prune_receipts,
 )
+from dynamo.strong.slots import is_in_slot
 from dynamo.util.tuples import new_tuple
 
 ANY_VERSION: Final = -1
@@ -119,7 +120,7 @@ class Register(NamedTuple):
     expires_ms: int = 0
     """Expiry time; 0 for none. In a deleted item, when it was marked for collection."""
     receipts: bytes = b""
-    """The outcomes of increments, edits and puts without an idempotency key (see `receipts`)."""
+    """The outcomes of increments, edits and the puts that have a slot (see `receipts`)."""
     removed: tuple[tuple[OperationId, bytes], ...] = ()
     """The values that retries of recent pops must return (see `edits`). It implies receipts."""
 
@@ -189,7 +190,7 @@ def decide(
         return register, found
     if operation_stamp(operation) <= register.floor:
         return register, ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
-    uses_slots = uses_slots and expected != NEVER and not is_keyed(operation)
+    uses_slots = uses_slots and expected != NEVER and is_in_slot(operation)
     if expected != ANY_VERSION and expected != register.version:
         # A past version can never match again. An absent item or a future version can.
         is_past = 0 < expected <= changes
@@ -215,15 +216,10 @@ def _remember(
     outcomes = register.outcomes
     receipts = register.receipts
     stamp = operation_stamp(operation)
-    if is_keyed(operation):
-        newest = register.newest_stamp
-        if (newest - stamp) >> _LOGICAL_BITS > window.retry_window_ms:
-            # After clocks were set back, the key would be the oldest id and be forgotten first.
-            operation = restamp(operation, newest + 1)
     if uses_slots:
         receipts = add_receipt(receipts, new_tuple(Receipt, (operation, PUT_VERDICT, version)))
     else:
-        outcomes = tuple(sorted((*outcomes, (operation, version))))
+        outcomes = tuple(sorted((*outcomes, (restamp_key(register, operation, window), version))))
     floor = register.floor
     if len(outcomes) > REMEMBERED_MIN:
         outcomes, floor = _prune_outcomes(outcomes, floor, stamp, window)
@@ -233,22 +229,30 @@ def _remember(
     return floor, outcomes, receipts
 
 
+def restamp_key(register: Register, operation: OperationId, window: RetryWindow) -> OperationId:
+    """Return the id to record. After clocks were set back, a key would be forgotten first."""
+    if not is_keyed(operation):
+        return operation
+    newest = register.newest_stamp
+    is_behind = (newest - operation_stamp(operation)) >> _LOGICAL_BITS > window.retry_window_ms
+    return restamp(operation, newest + 1) if is_behind else operation
+
+
 def _look_up(register: Register, operation: OperationId, expected: int) -> ChangeOutcome | None:
-    """Answer a put or an outcome lookup from the receipts; None if they know nothing of it."""
-    receipt = find_receipt(register.receipts, operation)
+    """Answer an outcome lookup, or a put in a slot, from the receipts; None if it is new."""
     is_lookup = expected == NEVER
+    if not (is_lookup or is_in_slot(operation)):
+        return None
+    receipt = find_receipt(register.receipts, operation)
     if receipt is not None and receipt.answers(operation):
         if receipt.verdict == PUT_VERDICT:
             return _recorded_outcome(register, receipt.number)
-        is_applied = receipt.verdict == Verdict.APPLIED  # it has no version; a lookup needs none
-        if is_lookup:
-            return _recorded_outcome(register, register.changes if is_applied else 0)
-        if not is_keyed(operation):  # the put must not replace the receipt of an increment
-            return _recorded_outcome(register, 0)
-    elif receipt is not None and operation < receipt.operation:
-        return ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
+        # An increment has no version. A lookup needs none, and to a put the id is spent.
+        is_applied = is_lookup and receipt.verdict == Verdict.APPLIED
+        return _recorded_outcome(register, register.changes if is_applied else 0)
+    is_overwritten = receipt is not None and operation < receipt.operation
     # An idempotency key has no age: an outcome lookup cannot rule out that it was dropped.
-    if is_lookup and register.floor and is_keyed(operation):
+    if is_overwritten or (register.floor and is_keyed(operation)):
         return ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
     return None
 

@@ -68,7 +68,8 @@ async def send_receipted(
                 return None
             if not may_restamp(response):
                 raise write_error(response, place, operation)
-            operation = restamp(operations.new_operation(0), response.required_stamp)
+            fresh = restamp(operations.new_operation(0), response.required_stamp)
+            operation = router.slots.take(fresh)
     finally:
         router.slots.leave(item)
         if CACHED_SINCE_S:

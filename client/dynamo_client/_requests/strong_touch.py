@@ -27,6 +27,6 @@ async def send_touch(
             if response.code != Code.WRITE_TOO_OLD:
                 raise response._replace(unknown=True).error()
             # The item refuses the old id from now on, and extending twice in one call is harmless.
-            operation = restamp(operations.new_operation(0), response.required_stamp)
+            operation = slots.take(restamp(operations.new_operation(0), response.required_stamp))
     finally:
         slots.leave(item)

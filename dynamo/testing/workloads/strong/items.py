@@ -25,6 +25,7 @@ from dynamo.model.types import NodeId, OperationId, TableId
 from dynamo.records.idempotency import is_keyed, keyed_operation
 from dynamo.records.record import operation_id
 from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
+from dynamo.strong.slots import Slots, is_in_slot
 from dynamo.testing.checkers.register_model import RegisterCall, RegisterRequest, RegisterResult
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
@@ -104,6 +105,7 @@ class StrongClient:
         self._seen: dict[bytes, int] = {}
         """The version of each item that this client saw last."""
         self._sequence = self._open = 0
+        self._slots = Slots()
         self.done = False
 
     def work(self) -> None:
@@ -187,12 +189,14 @@ class StrongClient:
         is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
         if is_hedged and self._rng.random() < 0.5:
             operation = keyed_operation(stamp, operation)
+        elif self._number % 2:  # the other clients are like those of earlier releases
+            operation = self._slots.take(operation)
         change = _PendingChange(history, request, operation, self._world.now)
         change.ttl_ms = self._ttl_rng.choice(TTL_MS)
         if change.ttl_ms and request.payload is not None:
             expiry = RegisterRequest(request.payload, is_expiry=True)
             history.expiries.append(RegisterCall(self._world.now, inf, expiry, None))
-        self._world.note(self.name, "begins", change.operation.hex()[-12:], history.key, request)
+        self._world.note(self.name, "begins", change.operation.hex()[-24:], history.key, request)
         self._attempt(change)
         if is_hedged:
             self._hedge(change)
@@ -284,6 +288,8 @@ class StrongClient:
         if verdict is Verdict.CONFLICT and is_later_state:
             request, result = RegisterRequest(is_read=True), result._replace(verdict=Verdict.READ)
         self._record_call(history, change.began, request, result)
+        if is_in_slot(change.operation):
+            self._slots.release(change.operation)
         history.writes_in_flight -= 1
         self._end(history)
 

@@ -10,13 +10,17 @@ from dynamo.messages.strong import AS_DECIMAL, Expire, Extend, Increment, Pop
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records.idempotency import keyed_operation, write_identity
 from dynamo.records.record import RetryWindow, operation_id
+from dynamo.records.restamping import restamp
 from dynamo.strong import register as registers
 from dynamo.strong.edits import decide_edit
 from dynamo.strong.increments import decide_increment
 from dynamo.strong.register import ANY_VERSION, NO_OPERATION, RegisterChange, Verdict
+from dynamo.strong.slots import Slots
 
 TTL_MS, SKEW_MS, LIMIT = 40, 10, 2
 INCREMENT = Increment(1, maximum=LIMIT, encoding=AS_DECIMAL)
+RELEASED_SLOT = 1
+"""Its puts have no slot's marker, like those of an earlier release."""
 
 
 class Bounds(NamedTuple):
@@ -163,7 +167,9 @@ class RegisterHistories:
 
     def _build_id(self, state, call, retried):
         if not call.has_key:
-            return operation_id(call.stamp, 1, call.slot)
+            packed = operation_id(0, 1, call.slot)
+            is_released = call.slot == RELEASED_SLOT and call.action in ("put", "delete")
+            return restamp(packed if is_released else Slots().take(packed), call.stamp)
         stamp = max(call.stamp, state.register.newest_stamp + 1) if retried else call.stamp
         return keyed_operation(stamp, b"%d" % call.slot)
 

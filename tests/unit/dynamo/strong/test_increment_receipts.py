@@ -1,7 +1,5 @@
 """An increment has one outcome, whatever else reaches its register."""
 
-from functools import partial
-
 import msgpack
 import pytest
 from hypothesis import given
@@ -13,7 +11,7 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.strong.increments import decide_increment
-from dynamo.strong.receipts import RECEIPTS_MAX, RECEIPTS_MIN, list_receipts
+from dynamo.strong.receipts import RECEIPTS_MAX, RECEIPTS_MIN, STAMP_BYTES, list_receipts
 from dynamo.strong.register import (
     ANY_VERSION,
     EMPTY,
@@ -26,7 +24,7 @@ from dynamo.strong.register import (
     encode_register,
 )
 from dynamo.strong.reinstatement import is_unwritten, reinstate
-from dynamo.strong.slots import IDLE_SLOTS_MAX, Slots
+from dynamo.strong.slots import IDLE_SLOTS_MAX, Slots, is_in_slot
 
 WINDOW = RetryWindow(12, 10_000)
 
@@ -155,15 +153,23 @@ def test_stored_register_has_the_fields_that_releases_decode() -> None:
     assert (type(receipts), version, expires_ms) == (bytes, 0, 9)
 
 
-@pytest.mark.parametrize(("time_ms", "slot"), [(6, 1), (5, 2), (4, 2)])
-def test_slot_is_reused_only_with_a_later_stamp(time_ms: int, slot: int) -> None:
+@pytest.mark.parametrize(("time_ms", "is_reused"), [(6, True), (5, False), (4, False)])
+def test_slot_is_reused_only_with_a_later_stamp(time_ms: int, is_reused: bool) -> None:
     slots = Slots()
-    slots.release(build_id(5, 1))
-    assert slots.take(build_id(time_ms, 2)) == build_id(time_ms, slot)
+    first = slots.take(build_id(5, 1))
+    slots.release(first)
+    second = slots.take(build_id(time_ms, 2))
+    assert is_in_slot(second)
+    assert second[:STAMP_BYTES] == build_id(time_ms, 2)[:STAMP_BYTES]
+    assert (second[STAMP_BYTES:] == first[STAMP_BYTES:]) == is_reused
 
 
 def test_idle_slots_are_bounded() -> None:
-    slots, fresh = Slots(), build_id(2)
-    for slot in range(1, IDLE_SLOTS_MAX + 9):
-        slots.release(build_id(1, slot))
-    assert len(set(iter(partial(slots.take, fresh), fresh))) == IDLE_SLOTS_MAX
+    slots = Slots()
+    numbers = range(IDLE_SLOTS_MAX + 9)
+    first = [slots.take(build_id(1, number)) for number in numbers]
+    for operation in first:
+        slots.release(operation)
+    second = [slots.take(build_id(2, number)) for number in numbers]
+    distinct = {operation[STAMP_BYTES:] for operation in first + second}
+    assert len(distinct) == len(numbers) + 9

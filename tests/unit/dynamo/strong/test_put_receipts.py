@@ -11,6 +11,7 @@ from dynamo.protocol import PROTOCOL_17, PROTOCOL_18
 from dynamo.records.record import operation_id
 from dynamo.strong.acceptor import Acceptor
 from dynamo.strong.register import ANY_VERSION, decode_register
+from dynamo.strong.slots import Slots
 
 
 @pytest.mark.parametrize(("protocol", "listed"), [(PROTOCOL_17, 80), (PROTOCOL_18, 0)])
@@ -20,7 +21,7 @@ def test_puts_stay_in_the_list_of_ids_while_an_older_proposer_may_run(
     cluster = MembershipCluster()
     monkeypatch.setattr(CoordinatorState, "protocol", protocol)
     for number in range(1, 81):
-        change = ANY_VERSION, b"v", operation_id(1 << 40 | number << 16, 1, 0)
+        change = ANY_VERSION, b"v", Slots().take(operation_id(1 << 40 | number << 16, 1, 0))
         put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, KEYS[0], b"", *change)
         assert cluster.ask(N1, put).version == number
     stored = cluster.stores[N1].get(register_key(item(cluster, KEYS[0])))

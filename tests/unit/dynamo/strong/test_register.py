@@ -7,7 +7,7 @@ import pytest
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.types import OperationId
 from dynamo.records.record import RetryWindow, operation_id
-from dynamo.strong import receipts
+from dynamo.records.restamping import restamp
 from dynamo.strong.register import (
     ANY_VERSION,
     EMPTY,
@@ -23,6 +23,7 @@ from dynamo.strong.register import (
     encode_register,
     list_puts,
 )
+from dynamo.strong.slots import Slots
 
 WINDOW = RetryWindow(operations_max=12, retry_window_ms=10_000)
 
@@ -104,8 +105,7 @@ def test_outcome_lookup_fences_the_operation() -> None:
     assert outcome == ChangeOutcome(Verdict.APPLIED, 1, expires_ms=NOT_REPORTED)
 
 
-def test_forgotten_operation_is_not_reapplied(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 12)
+def test_forgotten_operation_is_not_reapplied() -> None:
     register, _ = apply_all(EMPTY, *map(put, range(1, 15)))
     assert len(list_puts(register)) == 12
     before = register
@@ -121,7 +121,18 @@ def test_minimum_history_is_kept_regardless_of_age() -> None:
 
 
 def build_slot_put(number: int) -> RegisterChange:
-    return RegisterChange(operation_id(1_000_000 << 16 | number, 7, 0), ANY_VERSION, b"x", True)
+    """Return a put in the same slot as all others."""
+    first = Slots().take(operation_id(0, 7, 0))
+    return RegisterChange(restamp(first, 1_000_000 << 16 | number), ANY_VERSION, b"x", True)
+
+
+def test_packed_ids_that_differ_only_in_their_time_apply_once_in_any_order() -> None:
+    ids = [operation_id(1_000_000 << 16 | number, 7, 0) for number in (3, 1, 2)]
+    register = EMPTY
+    for version, id in 2 * [*enumerate(ids, 1)]:
+        register, outcome = apply_all(register, RegisterChange(id, ANY_VERSION, b"x", True))
+        assert outcome[:2] == (Verdict.APPLIED, version)
+    assert register.changes == 3
 
 
 def test_puts_of_one_slot_leave_one_receipt_and_push_out_no_other() -> None:
@@ -146,7 +157,7 @@ def test_puts_from_before_an_upgrade_are_forgotten_in_time() -> None:
     for number in range(1, 13):
         register, _ = decide(register, put(number), WINDOW, uses_slots=False)
     assert (len(register.outcomes), register.receipts) == (12, b"")
-    register, _ = apply_all(register, RegisterChange(operation(13, 2_000_000), ANY_VERSION, b"x"))
+    register, _ = apply_all(register, build_slot_put(1 << 40))
     assert len(register.outcomes) == 8
 
 

@@ -8,7 +8,9 @@ from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import NodeId
 from dynamo.records.record import operation_id
+from dynamo.records.restamping import restamp
 from dynamo.strong.register import ANY_VERSION
+from dynamo.strong.slots import Slots
 
 DELETES = 100
 
@@ -46,7 +48,8 @@ def test_former_owner_deletes_registers_after_the_change() -> None:
 def test_deleted_item_size_is_bounded(gap_ms: int, slots: int) -> None:
     cluster = MembershipCluster()
     for number in range(1, DELETES + 1):
-        operation = operation_id(1 << 40 | number * gap_ms << 16, 1, number % slots)
+        slot = Slots().take(operation_id(0, 1, number % slots))
+        operation = restamp(slot, 1 << 40 | number * gap_ms << 16)
         change = (ANY_VERSION, None if number == DELETES else b"v" * 1000, operation)
         put = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, KEYS[0], b"", *change)
         assert cluster.ask(N1, put).version == number

@@ -8,6 +8,7 @@ from dynamo.errors import Code
 from dynamo.messages.events import Reinstate
 from dynamo.messages.strong import STRONG_GET, StrongGet
 from dynamo.records.record import RetryWindow, operation_id
+from dynamo.records.restamping import restamp
 from dynamo.strong.gc.floors import Floor
 from dynamo.strong.register import (
     ANY_VERSION,
@@ -19,6 +20,7 @@ from dynamo.strong.register import (
     encode_register,
 )
 from dynamo.strong.reinstatement import reinstate
+from dynamo.strong.slots import Slots
 
 OLD = Register(57, b"old", outcomes=((operation_id(STAMP, 1, 1), 57),))
 
@@ -70,7 +72,8 @@ def test_a_repetition_neither_undoes_nor_doubts_a_delete(replaces_tombstone):
 
 def test_a_repetition_does_not_undo_a_delete_in_the_slot_of_the_last_put():
     def write(register, stamp, payload):
-        change = RegisterChange(operation_id(stamp, 1, 1), ANY_VERSION, payload)
+        operation = restamp(Slots().take(operation_id(0, 1, 1)), stamp)
+        change = RegisterChange(operation, ANY_VERSION, payload)
         return decide(register, change, RetryWindow(64, 10_000))[0]._replace(steps=None)
 
     recovery = Reinstate(7, 1, b"", encode_register(write(EMPTY, STAMP, b"old")), None, True)
