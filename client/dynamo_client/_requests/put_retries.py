@@ -31,6 +31,7 @@ AHEAD_MS_MAX: Final = 128
 
 PAUSE_MS: Final = 20.0
 """The pause between polls for a write's outcome."""
+_MERGE_REMEDY: Final = "store their merge with `update(key, lambda value: value)`, and put again"
 
 
 class PutAttempt(NamedTuple):
@@ -67,10 +68,13 @@ async def plan_retry(
     if type(response) is not Failure:
         is_lost = not put.is_rewrite and has_lost_to_future(router, place, operation, put.context)
         return anew._replace(is_rewrite=True) if is_lost else None
-    if response.code == Code.TOO_MANY_SIBLINGS and handle.has_merge and put.kind == PUT:
+    if response.code == Code.TOO_MANY_SIBLINGS and handle.has_merge:
         links = [peer.link for peer in router.owners(place.partition, place.table.serving)]
-        if all(link is None or link.version >= V_MERGEABLE_PUTS for link in links):
+        is_supported = all(link is None or link.version >= V_MERGEABLE_PUTS for link in links)
+        if put.kind == PUT and is_supported:
             return put._replace(kind=MERGEABLE_PUT, operation=operation, is_open=response.unknown)
+        problem = response.message.partition(";")[0]
+        response = response._replace(message=f"{problem}; {_MERGE_REMEDY}")
     if handle.once and response.unknown:
         is_applied = await _poll_outcome(requests, place, operation, response, put.deadline_ms)
         return None if is_applied else anew

@@ -391,7 +391,7 @@ def test_a_cart_is_full_at_its_higher_limit_until_an_update(is_upgraded: bool, l
                 peer.link.version = PROTOCOL_17
         for product in range(limit):
             await carts.put("k", [product])
-        with pytest.raises(TooManySiblings):
+        with pytest.raises(TooManySiblings, match=r"update\(key"):
             await carts.put("k", [-1])
         await carts.update("k", lambda cart: cart)
         await carts.put("k", [limit])
