@@ -1,4 +1,4 @@
-# The test stages. docs/internals/testing.md describes the targets.
+# The test stages. docs/internals/testing.md describes the main targets.
 
 LOWEST := build/lowest
 # The newest supported Python, which production is advised to use, has an environment of its own.
