@@ -9,7 +9,7 @@ from dynamo.membership.reconfiguration.change import RingChange, list_quorums
 from dynamo.membership.reconfiguration.plan import ChangePlan
 from dynamo.membership.reconfiguration.system_replication import find_lowered_n
 from dynamo.membership.reconfiguration.targets import Addresses, MemberView, plan_ring
-from dynamo.membership.topology import begin_change
+from dynamo.membership.topology import Topology, begin_change
 from dynamo.messages.admin.commands import RingCommand
 from dynamo.model.workers import group_by_node
 from dynamo.ring.joint import Rings, leaving
@@ -21,9 +21,16 @@ from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.cli.member_change import list_candidates, list_held_hints, warn_of_lost_copies
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
-from dynamo_client.cli.plan_streams import describe_endangered, name_endangered
+from dynamo_client.cli.plan_streams import (
+    describe_endangered,
+    describe_endangered_by_outage,
+    name_endangered,
+    name_endangered_by_outage,
+)
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.database import Database
+
+UNCHECKED = "could not check whether every table has enough reachable sources"
 
 
 async def fetch_view(db: Database) -> MemberView:
@@ -55,16 +62,19 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
             f"warning: {format_names(down)} cannot be reached, but must receive data; the change "
             "waits until you start, remove or replace them"
         )
-    blockers = await _find_missing_sources(db, plan, view) + describe_unstarted(joining, view)
+    blockers, by_outage = await _check_outage(db, plan, view)
+    blockers += describe_unstarted(joining, view)
     blockers += list_held_hints(db, Rings(ring, plan.target), nodes)
     notes += [f"warning: {line}" for line in blockers]
     rings, tables = (ring, plan.target), [*db.view().tables.values()]
-    notes += describe_endangered(*rings, tables)
+    endangered = name_endangered(*rings, tables)
+    by_outage = [name for name in by_outage if name not in endangered]
+    notes += describe_endangered(*rings, tables) + describe_endangered_by_outage(by_outage)
     space, lines = await describe_space(db, plan)
     losses = _predict_losses(db, plan, {**view.addresses, **joining})
     lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
     report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
-    report |= {"blockers": blockers, "endangered_streams": name_endangered(*rings, tables)}
+    report |= {"blockers": blockers, "endangered_streams": sorted(endangered + by_outage)}
     return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
 
 
@@ -80,16 +90,23 @@ def describe_unstarted(names: Iterable[str], view: MemberView) -> list[str]:
     ]
 
 
-async def _find_missing_sources(db: Database, plan: ChangePlan, view: MemberView) -> list[str]:
+async def _check_outage(
+    db: Database, plan: ChangePlan, view: MemberView
+) -> tuple[list[str], list[str]]:
+    """Return how the unreachable members block the change, and the streams that they endanger."""
     if not (view.down and plan.moves):
-        return []
-    unchecked = "could not check whether every table has enough reachable sources"
+        return [], []
     try:
         topology = await fetch_topology(db)
     except DynamoError as error:
-        return [f"{unchecked}: {error}"]
+        return [f"{UNCHECKED}: {error}"], []
+    streams = name_endangered_by_outage(topology, plan.target, view.down)
+    return _find_missing_sources(topology, plan, view), streams
+
+
+def _find_missing_sources(topology: Topology, plan: ChangePlan, view: MemberView) -> list[str]:
     if topology.is_resizing or topology.ring.widest != plan.target.widest:
-        return [f"{unchecked}: a table's N changes first"]
+        return [f"{UNCHECKED}: a table's N changes first"]
     joint = begin_change(topology, plan.target, plan.summary)
     up = {*joint.members}.difference(view.down)
     return describe_missing_sources(RingChange(joint, list_quorums(joint)), up)

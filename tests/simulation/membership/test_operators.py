@@ -51,6 +51,10 @@ def test_a_node_that_a_forced_change_has_removed_takes_a_dead_ones_place():
     OperatorScenario(615294).run()
 
 
+def test_a_plan_names_the_streams_that_two_changes_in_one_outage_end():
+    OperatorScenario(621324).run()
+
+
 @pytest.mark.rotating(2)
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_breaks_its_property(name, monkeypatch, record_property):
