@@ -79,7 +79,7 @@ from dynamo.strong.register import (
     merge_absent,
     raise_version,
 )
-from dynamo.strong.reinstatement import reinstate
+from dynamo.strong.reinstatement import keep_written, reinstate
 from dynamo.strong.requests import (
     EXPIRY_UNCHECKED,
     CoordinatorView,
@@ -556,7 +556,7 @@ class Proposer:
             if (refusal := self._refuse(item, request, register, after)) is not None:
                 effects += self._requests.fail(request, refusal, now_ms)
                 continue
-            register = after
+            register = keep_written(register, after)
             request.tried |= outcome.verdict is Verdict.APPLIED
             item.proposed.append((request, outcome))
         if register.receipts:

@@ -9,6 +9,7 @@ See design/storage.md#recovery-of-unreplicated-items.
 """
 
 from dynamo.messages.events import Reinstate
+from dynamo.records.record import NO_SESSION, operation_id
 from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, list_receipts
 from dynamo.strong.register import ChangeOutcome, Register, Verdict, decode_register, list_puts
 
@@ -18,6 +19,15 @@ def is_unwritten(register: Register) -> bool:
     if register.payload is not None or _list_increments(register):
         return False
     return not list_puts(register)
+
+
+def keep_written(before: Register, after: Register) -> Register:
+    """Return `after`, still written if a refusal has replaced the last receipt that showed it."""
+    is_refusal = after is not before and after.changes == before.changes
+    if not is_refusal or not is_unwritten(after) or is_unwritten(before):
+        return after
+    outcome = operation_id(before.newest_stamp, NO_SESSION, 0), before.changes
+    return after._replace(outcomes=tuple(sorted([*after.outcomes, outcome])))
 
 
 def descends_from(register: Register, old: Register) -> bool:

@@ -6,7 +6,7 @@ from clusters.strong_registers import KEY, LEDGER, STAMP, item, put
 
 from dynamo.errors import Code
 from dynamo.messages.events import Reinstate
-from dynamo.messages.strong import STRONG_GET, StrongGet
+from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.records.record import RetryWindow, operation_id
 from dynamo.records.restamping import restamp
 from dynamo.strong.gc.floors import Floor
@@ -59,6 +59,17 @@ def test_a_later_write_stands(later):
     assert get(cluster) == later
     recover(cluster, replaces_tombstone=True)
     assert get(cluster) == (later if later[1] else (57, b"old"))
+
+
+def test_a_delete_stands_after_a_refusal_has_replaced_its_receipt():
+    cluster = MembershipCluster()
+    delete = ANY_VERSION, None, Slots().take(operation_id(STAMP, 1, 2)), False
+    refused = 57, b"new", restamp(delete[2], STAMP + 1), True
+    for change, verdict in (delete, Verdict.APPLIED), (refused, Verdict.CONFLICT):
+        write = StrongPut(STRONG_PUT, cluster.next_id(), 0, 0, LEDGER, KEY, b"", *change)
+        assert cluster.ask(N1, write).verdict == verdict
+    assert recover(cluster).verdict == Verdict.CONFLICT
+    assert get(cluster) == (0, None)
 
 
 @pytest.mark.parametrize("replaces_tombstone", [False, True])
