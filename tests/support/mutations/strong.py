@@ -152,7 +152,6 @@ MUTATIONS: dict[str, Mutation] = {
     "read trusts one acceptor": Mutation(
         "A read returns a stale value.",
         ((ReadRound, "record_response", _trust_first_response),),
-        seed=3,
     ),
     "vote sent before fsync": Mutation(
         "Power fails, and an owner forgets what it voted for.",
@@ -174,6 +173,7 @@ MUTATIONS: dict[str, Mutation] = {
         "New owners lack earlier decisions.",
         ((Replica, "_rows", _records_only),),
         _MOVES,
+        seed=7,
     ),
     "anti-entropy omits registers": Mutation(
         "An owner that missed a write never gets it.",
@@ -218,7 +218,6 @@ MUTATIONS: dict[str, Mutation] = {
             (ClusterTime, "earliest_ms", lambda _, wall_ms: wall_ms),
         ),
         _SMALL._replace(kinds=("clock skew",)),
-        seed=3,
     ),
     "promise in memory is ignored": Mutation(
         "Two proposers both create an item.",
