@@ -37,6 +37,8 @@ IN_TURNS = {
 BURSTING = ("put", "put", "get", "get and touch", "set add", "counter add", "increment")
 HOT_CALLERS, HOT_MS, THINK_MS = 24, 220.0, 32.0
 """For each client."""
+IDS_PER_WRITE = {"crdt atomic": 3}
+"""Such writes are as many times rarer, so that the ids of one failover fit the item's window."""
 CROWD, TURNS, DISTANT_TURNS = 130, 12, 3
 BURSTS, TRANSACTIONAL_BURST = (220, 400), 40
 VOLLEY_SORTS, VOLLEY_MS = 10, (-5.0, 15.0)
@@ -88,10 +90,11 @@ class Load:
 
     async def hot_item(self, kind: str) -> None:
         name, until_ms = f"{kind} {self._rng.choice(SHARED[kind])}", self._world.now + HOT_MS
+        think_ms = THINK_MS * IDS_PER_WRITE.get(name, 1)
 
         async def repeat(client: Client) -> None:
             while self._world.now < until_ms:
-                await self._simulation.passing(self._rng.uniform(0, THINK_MS))
+                await self._simulation.passing(self._rng.uniform(0, think_ms))
                 await self._record(name, "hot item", partial(client.calls[name], WORN_KEY))
 
         await asyncio.gather(*map(repeat, self._clients * HOT_CALLERS))
