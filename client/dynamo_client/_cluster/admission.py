@@ -50,6 +50,9 @@ class Admission:
     """The measurements of one period with more than BUSY_BACKLOG requests."""
 
     def __init__(self, now_ms: float) -> None:
+        self._restart(now_ms)
+
+    def _restart(self, now_ms: float) -> None:
         self.slots = inf
         """How many requests may be in flight."""
         self.growth_ms = 0.0
@@ -88,9 +91,8 @@ class Admission:
             tick.successes += count
         elif result.code == Code.DEADLINE_EXCEEDED:
             tick.timeouts += count
-        if backlog == count and tick.successes > tick.timeouts:  # the queue has drained
-            self.growth_ms = 0.0
-            self.refusals = 0
+        if backlog == count and tick.successes > tick.timeouts:
+            self._restart(tick.began_ms)  # The queue has drained, and the next load may differ.
 
     def end_tick(self, backlog: int, now_ms: float) -> bool:
         """Call it every TICK_MS. Return whether the backlog is still high."""

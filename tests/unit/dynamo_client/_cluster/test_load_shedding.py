@@ -152,6 +152,17 @@ def test_a_disk_that_becomes_slow_is_no_overload(before_ms: float) -> None:
     assert list_outcomes(run_virtually(scenario())) == {"ok"}
 
 
+def test_a_finished_job_sets_no_limit_for_the_slower_requests_after_it() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await asyncio.gather(*(server.send() for _ in range(560)))
+        server.latency_ms = 400
+        await server.offer(0.95, 600)
+        return await server.finish()
+
+    assert max(each.took_ms for each in run_virtually(scenario())) < 450
+
+
 @pytest.mark.slow
 def test_a_distant_client_gets_most_of_the_capacity_in_an_overload() -> None:
     async def scenario() -> list[Result]:
