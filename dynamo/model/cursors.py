@@ -152,58 +152,121 @@ def advance_cursor(
     handover: Handover | None = None,
 ) -> Cursor | CursorProblem:
     """Return the cursor after these responses. Silent members keep their positions."""
-    numbers, epoch = cursor.numbers, ownership.epoch
-    if not numbers:
-        ends = {each.actor: each.upto for each in responses.values()}
-        enough = ownership.fewest(responses.keys()) >= ownership.quorum
-        whole = epoch if handover is None else handover.first_epoch - 1
-        return Cursor(ends, epoch, whole) if enough else CursorProblem.UNREACHED
-    positions = {each.actor: each.upto for each in responses.values() if each.reaches}
-    resumed = {node for node, each in responses.items() if each.reaches}
+    if not cursor.numbers:
+        return _start_cursor(responses, ownership, handover)
     silent = set(members) - responses.keys()
-    kept = {actor: position for actor, position in numbers.items() if node_of(actor) in silent}
-    positions |= kept
-    lost = numbers.keys() - positions.keys()
+    resumed = {node: each for node, each in responses.items() if each.reaches}
+    kept = {actor: at for actor, at in cursor.numbers.items() if node_of(actor) in silent}
+    positions = _list_positions(resumed) | kept
+
+    lost = _select_lost(cursor, cursor.numbers.keys() - positions.keys(), responses, ownership)
+    gone, gone_nodes = _count_gone(cursor, lost, responses)
+    if _needs_lost_logs(cursor, lost, responses, ownership):
+        departed = _count_departed(lost, silent | responses.keys())
+        if _may_be_all_replicas(gone, departed, cursor.whole, ownership):
+            return CursorProblem.TOO_OLD
+    if not ownership.covered(resumed.keys() | set(map(node_of, kept))):
+        return CursorProblem.TOO_OLD
+    if lost and not ownership.covered(resumed.keys()):
+        return CursorProblem.UNREACHED
+
+    epoch = ownership.epoch
+    is_drained = not any(each.left for each in resumed.values())
+    if is_drained and ownership.covered(resumed.keys()):
+        positions |= _list_positions(responses)  # The others rejoin at the end of their logs.
+    if is_drained and _is_whole(cursor, resumed.keys(), ownership, handover, has_silent=bool(kept)):
+        return Cursor(positions, epoch, whole=epoch)
+    return Cursor(positions, epoch, cursor.whole, gone, gone_nodes=gone_nodes)
+
+
+def _start_cursor(
+    responses: Mapping[NodeId, MemberChanges], ownership: TableOwnership, handover: Handover | None
+) -> Cursor | CursorProblem:
+    """Return a cursor at the end of each log, if a quorum of each partition has responded."""
+    if ownership.fewest(responses.keys()) < ownership.quorum:
+        return CursorProblem.UNREACHED
+    whole = ownership.epoch if handover is None else handover.first_epoch - 1
+    return Cursor(_list_positions(responses), ownership.epoch, whole)
+
+
+def _list_positions(responses: Mapping[NodeId, MemberChanges]) -> dict[Actor, int]:
+    return {each.actor: each.upto for each in responses.values()}
+
+
+def _select_lost(
+    cursor: Cursor,
+    dropped: set[Actor],
+    responses: Mapping[NodeId, MemberChanges],
+    ownership: TableOwnership,
+) -> set[Actor]:
+    """Return those of the cursor's `dropped` actors whose logs may have had undelivered changes."""
     if all(until <= cursor.whole for until, _ in ownership.resized):
         # An eviction resizes a table unless each version is on a majority of the other owners.
-        lost = {actor for actor in lost if node_of(actor) not in ownership.evicted}
-    remaining = {actor for actor in lost if node_of(actor) in responses}
-    is_same_ring = has_same_owners(cursor.whole, ownership.since, ownership.resized)
-    if is_same_ring:
-        lost = remaining
-    elif cursor.whole >= ownership.previous_since and not ownership.resized:
-        lost = remaining | {each for each in lost if each.partition("/")[0] in ownership.removed}
-    is_safe = is_same_ring or (
-        has_same_owners(cursor.whole, ownership.safe_since, ownership.resized)
-        and not (remaining or cursor.gone)
-    )
-    whole, gone, gone_nodes = cursor.whole, cursor.gone + len(lost), cursor.gone_nodes
-    if lost and workers.has_workers([*numbers, *responses]):
-        new = {workers.node_of(node_of(actor)) for actor in lost}.difference(gone_nodes)
-        gone, gone_nodes = cursor.gone + len(new), (*gone_nodes, *sorted(new))
-    present = {workers.node_of(node) for node in (*silent, *responses)}
-    departed = {workers.node_of(node_of(actor)) for actor in lost} - present
-    has_lost_w = len(departed) > max(1, ownership.n - ownership.quorum)
-    are_too_many = gone >= ownership.n or (has_lost_w and whole <= ownership.bulk_epoch)
-    may_be_lost = are_too_many and whole < epoch - 1  # a ring change takes two epochs
-    old_majority = find_least_majority(ownership.resized, whole + 1, NUMBER_MAX)
-    may_be_lost = bool(lost) and not is_safe and (may_be_lost or gone >= old_majority)
-    if may_be_lost or not ownership.covered(resumed | {node_of(actor) for actor in kept}):
-        return CursorProblem.TOO_OLD
-    if lost and not ownership.covered(resumed):
-        return CursorProblem.UNREACHED
-    drained = {node for node in resumed if not responses[node].left}
-    is_whole = not kept
-    if handover is not None:
-        has_quorums = all(at.fewest(drained) >= at.quorum for at in (ownership, handover.target))
-        # Under an earlier ring, the silent members may have been all the owners of a write.
-        is_current = whole >= min(ownership.since, epoch - 1)
-        is_whole = handover.is_copied and has_quorums and (not kept or is_current)
-    if drained == resumed and is_whole:
-        whole, gone, gone_nodes = epoch, 0, ()
-    if drained == resumed and ownership.covered(drained):
-        positions |= {each.actor: each.upto for each in responses.values()}
-    return Cursor(positions, epoch, whole, gone, gone_nodes=gone_nodes)
+        dropped = {actor for actor in dropped if node_of(actor) not in ownership.evicted}
+    of_members = {actor for actor in dropped if node_of(actor) in responses}
+    if has_same_owners(cursor.whole, ownership.since, ownership.resized):
+        return of_members
+    if cursor.whole >= ownership.previous_since and not ownership.resized:
+        of_owners = {actor for actor in dropped if actor.partition("/")[0] in ownership.removed}
+        return of_members | of_owners
+    return dropped
+
+
+def _count_gone(
+    cursor: Cursor, lost: set[Actor], responses: Mapping[NodeId, MemberChanges]
+) -> tuple[int, tuple[NodeId, ...]]:
+    """Return the cursor's `gone` and `gone_nodes` after these losses. A node's workers are one."""
+    if not lost or not workers.has_workers([*cursor.numbers, *responses]):
+        return cursor.gone + len(lost), cursor.gone_nodes
+    new = {workers.node_of(node_of(actor)) for actor in lost}.difference(cursor.gone_nodes)
+    return cursor.gone + len(new), (*cursor.gone_nodes, *sorted(new))
+
+
+def _needs_lost_logs(
+    cursor: Cursor,
+    lost: set[Actor],
+    responses: Mapping[NodeId, MemberChanges],
+    ownership: TableOwnership,
+) -> bool:
+    """Return whether the owners have changed so that repair may not make up for the lost logs."""
+    if not lost or has_same_owners(cursor.whole, ownership.since, ownership.resized):
+        return False
+    is_endangered = not has_same_owners(cursor.whole, ownership.safe_since, ownership.resized)
+    has_member_lost = any(node_of(actor) in responses for actor in lost)
+    return is_endangered or has_member_lost or cursor.gone > 0
+
+
+def _count_departed(lost: set[Actor], members: set[NodeId]) -> int:
+    """Return how many nodes of the lost actors have no member left."""
+    present = {workers.node_of(member) for member in members}
+    return len({workers.node_of(node_of(actor)) for actor in lost} - present)
+
+
+def _may_be_all_replicas(gone: int, departed: int, whole: int, ownership: TableOwnership) -> bool:
+    """Return whether the nodes that are gone since the epoch `whole` may alone have had a write."""
+    if gone >= find_least_majority(ownership.resized, whole + 1, NUMBER_MAX):
+        return True
+    if whole >= ownership.epoch - 1:  # a ring change takes two epochs
+        return False
+    has_lost_w = departed > max(1, ownership.n - ownership.quorum)
+    return gone >= ownership.n or (has_lost_w and whole <= ownership.bulk_epoch)
+
+
+def _is_whole(
+    cursor: Cursor,
+    drained: AbstractSet[NodeId],
+    ownership: TableOwnership,
+    handover: Handover | None,
+    *,
+    has_silent: bool,
+) -> bool:
+    """Return whether all members in the cursor are drained, or this page hands it over."""
+    if handover is None:
+        return not has_silent
+    has_quorums = all(at.fewest(drained) >= at.quorum for at in (ownership, handover.target))
+    # Under an earlier ring, the silent members may have been all the owners of a write.
+    is_current = cursor.whole >= min(ownership.since, ownership.epoch - 1)
+    return handover.is_copied and has_quorums and (is_current or not has_silent)
 
 
 def retire_positions(cursor: Cursor, joined: Callable[[NodeId], int]) -> Cursor:
