@@ -13,10 +13,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from plugins.example_counts import scale_examples
 
-from dynamo.coordination.writes import put, record_builder
+from dynamo.coordination.writes import put
+from dynamo.coordination.writes.building import crdt, fast_paths
+from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.coordination.writes.excerpts import take_excerpt
 from dynamo.coordination.writes.increments import find_counter
-from dynamo.coordination.writes.record_builder import BuiltRecord, build_record
+from dynamo.coordination.writes.record_builder import build_record
 from dynamo.coordination.writes.record_cache import RecordCache
 from dynamo.crdt.documents import list_crdts, read, read_as_python
 from dynamo.crdt.entries import (
@@ -84,11 +86,11 @@ def build_both_ways(counts: Counter[str], state: Any, *arguments: Any) -> Any:
     twin.identity, twin.confirmations = deepcopy((state.identity, state.confirmations))
     twin.recent = RecordCache()
     with pytest.MonkeyPatch.context() as patches:
-        patches.setattr(record_builder, "take_excerpt", lambda *_: None)
-        patches.setattr(record_builder, "find_counter", lambda *_: None)
+        patches.setattr(crdt, "take_excerpt", lambda *_: None)
+        patches.setattr(fast_paths, "find_counter", lambda *_: None)
         expected = build_record(twin, *arguments)
-        patches.setattr(record_builder, "take_excerpt", partial(count, take_excerpt))
-        patches.setattr(record_builder, "find_counter", partial(count, find_counter))
+        patches.setattr(crdt, "take_excerpt", partial(count, take_excerpt))
+        patches.setattr(fast_paths, "find_counter", partial(count, find_counter))
         built = build_record(state, *arguments)
     assert describe(built) == describe(expected)
     assert vars(state.confirmations) == vars(twin.confirmations)

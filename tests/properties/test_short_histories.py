@@ -5,7 +5,8 @@ from scenarios.short_histories import registers
 from scenarios.short_histories.records import Bounds, RecordHistories
 from scenarios.short_histories.search import search
 
-from dynamo.coordination.writes import record_builder, touch
+from dynamo.coordination.writes import touch
+from dynamo.coordination.writes.building import repeats, ttl
 from dynamo.records import expiry, reaping, record, touch_scope
 from dynamo.records.idempotency import is_keyed
 from dynamo.strong import receipts, register
@@ -117,9 +118,9 @@ def name_only_whole_values(stored):
 BUGS = {
     "attempts expire separately": (expiry, "list_write_expiries", lambda stored: stored.expiries),
     "an unseen write is reaped": (reaping, "select_seen", lambda _, expired, *rest: expired),
-    "a non-owner restarts the TTL": (record_builder, "stamp_ms", lambda stamp: 1 << 60),
+    "a non-owner restarts the TTL": (ttl, "measure_elapsed_ms", lambda _: 0),
     "a context omits stripped values": (record, "reader_context", name_only_whole_values),
-    "a fence loses the watermark": (record_builder, "_may_be_collected", lambda *_: False),
+    "a fence loses the watermark": (repeats, "_may_be_collected", lambda *_: False),
     "a beaten attempt stays": (record, "_is_later_write", lambda *_: False),
     "any acknowledgement confirms a copy": (touch, "confirms_copy", lambda *_: True),
     "a touch ignores its stamp": (touch_scope, "_has_newer", lambda *_: False),
@@ -129,7 +130,7 @@ BUGS = {
         "limit_extension",
         lambda _, whole, *rest: whole,
     ),
-    "only keys are marked": (record_builder, "_needs_mark", lambda _, put: is_keyed(put.operation)),
+    "only keys are marked": (repeats, "needs_mark", lambda put: is_keyed(put.request.operation)),
 }
 
 

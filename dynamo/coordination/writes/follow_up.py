@@ -4,7 +4,8 @@ from typing import Final
 
 from dynamo.component import Decision, NeedsRepair
 from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.record_builder import AWAITS_REGIONS, STALE_FOR_REMOVAL, BuiltRecord
+from dynamo.coordination.writes.building.crdt import AWAITS_REGIONS, STALE_FOR_REMOVAL
+from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.messages.kv import Put
 from dynamo.model.keys import table_of_key

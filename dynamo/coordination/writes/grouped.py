@@ -19,13 +19,10 @@ from dynamo.coordination.failures import TIMED_OUT
 from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.request_ids import BATCHES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
+from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.coordination.writes.follow_up import GAPS_MAX, ship
-from dynamo.coordination.writes.record_builder import (
-    BatchPutLimits,
-    BuiltRecord,
-    build_record,
-    check_put,
-)
+from dynamo.coordination.writes.put_checks import BatchPutLimits, check_put
+from dynamo.coordination.writes.record_builder import build_record
 from dynamo.errors import Code, Failure
 from dynamo.messages.batch import (
     BYTES_AT_ONCE_TARGET,

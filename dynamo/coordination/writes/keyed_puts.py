@@ -16,9 +16,10 @@ from dynamo.coordination.failures import RING_CHANGED, TIMED_OUT, UNREACHABLE, q
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.building.future_stamps import is_future_stamp
 from dynamo.coordination.writes.follow_up import is_applied_locally
 from dynamo.coordination.writes.put import PutCoordinator
-from dynamo.coordination.writes.record_builder import check_put, is_future_stamp
+from dynamo.coordination.writes.put_checks import check_put
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, CorruptData, Failure
 from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Steps, Task

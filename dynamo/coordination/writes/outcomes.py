@@ -28,7 +28,7 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.request_ids import OUTCOMES, RequestIds
 from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.non_owner import is_old
-from dynamo.coordination.writes.record_builder import check_operation_id
+from dynamo.coordination.writes.put_checks import check_operation_id
 from dynamo.errors import CorruptData
 from dynamo.exchanges import Ask, Exchanges, Interrupted, Reply, Steps, Task
 from dynamo.messages.events import Broadcast, Send, Source

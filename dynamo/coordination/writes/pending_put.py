@@ -3,9 +3,9 @@
 from collections.abc import Set as AbstractSet
 
 from dynamo.coordination.failures import TIMED_OUT
+from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.joint_write import JointWrite
-from dynamo.coordination.writes.record_builder import BuiltRecord
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Source
 from dynamo.model.load import Wait

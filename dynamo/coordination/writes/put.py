@@ -4,7 +4,8 @@ The coordinator is one of the item's N owners. It merges the client's value into
 stores the result and sends it to the other owners. It answers the client once W of them have it on
 disk. It then waits for the rest, and repairs the item if one of them had something else.
 
-`begin` and `acknowledge` are that algorithm. The rare cases are steps in other files:
+`begin` and `acknowledge` are that algorithm, and `record_builder` makes the new record. The rare
+cases are steps in other files:
 
     an owner is down, full or slow      sloppy: another node stores a hint for it
     the partition is moving             joint_write, extra_hints: W copies in each ring
@@ -20,12 +21,14 @@ from dynamo.coordination.peers import NOTICED_AFTER_MS, SILENT_AFTER_MS
 from dynamo.coordination.request_ids import PUTS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes import follow_up, sloppy
+from dynamo.coordination.writes.building.future_stamps import report_future_stamp
 from dynamo.coordination.writes.extra_hints import ExtraHints
 from dynamo.coordination.writes.follow_up import GAPS_MAX
 from dynamo.coordination.writes.joint_write import JointWrite
 from dynamo.coordination.writes.non_owner import HintStore
 from dynamo.coordination.writes.pending_put import PendingPut
-from dynamo.coordination.writes.record_builder import build_record, check_put, report_future_stamp
+from dynamo.coordination.writes.put_checks import check_put
+from dynamo.coordination.writes.record_builder import build_record
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Send, Source
 from dynamo.messages.factories import broadcast, put_response, replica_put, send

@@ -11,10 +11,12 @@ of a dot whose gap the owners, including this node, could agree to close
 from dynamo.component import Decision
 from dynamo.coordination.failures import NO_OWNER, UNREACHABLE
 from dynamo.coordination.state import CoordinatorState
+from dynamo.coordination.writes.building.crdt import STALE_FOR_REMOVAL
+from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.coordination.writes.fallbacks import Fallbacks
 from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
 from dynamo.coordination.writes.pending_put import PendingPut
-from dynamo.coordination.writes.record_builder import STALE_FOR_REMOVAL, BuiltRecord, build_record
+from dynamo.coordination.writes.record_builder import build_record
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Send
 from dynamo.messages.kv import HINT_PUT, HintPut, Put

@@ -853,7 +853,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.membership.former_members:FORMER_MEMBERS_MAX": "names; the oldest is forgotten",
     "dynamo.config:NODES_MAX": "members of the built-in configuration",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",
-    "dynamo.coordination.writes.record_builder:COUNTER_MAX": "numeric range",
+    "dynamo.coordination.writes.building.loading:COUNTER_MAX": "numeric range",
     "dynamo.membership.topology:FORMER_REGIONS_MAX": "names of former regions that are kept",
     "dynamo.membership.founding:ROSTERS_MAX": "rosters that a node remembers before it starts",
     "dynamo.membership.reconfiguration.plan:LABEL_CHARS_MAX": "host and zone name length",

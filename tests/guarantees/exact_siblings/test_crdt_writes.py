@@ -7,7 +7,7 @@ import pytest
 from clusters.disk_cluster import CART, DiskCluster, done, small
 
 from dynamo.config import Limits
-from dynamo.coordination.writes import record_builder
+from dynamo.coordination.writes.building import limits as record_limits
 from dynamo.coordination.writes.documents import ENTRIES_MAX
 from dynamo.coordination.writes.follow_up import GAPS_MAX
 from dynamo.crdt.documents import read, read_as_python
@@ -270,7 +270,7 @@ def test_large_document_is_replicated_as_a_patch() -> None:
 
 
 def test_entry_limit_does_not_block_removals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record_builder, "ENTRIES_MAX", 3)
+    monkeypatch.setattr(record_limits, "ENTRIES_MAX", 3)
     cluster = start_cluster()
     for element in (b"a", b"b", b"c", b"c"):
         change(cluster, "n1", Entry((), Kind.SET, element))

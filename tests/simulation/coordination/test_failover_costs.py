@@ -10,7 +10,7 @@ import pytest
 from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.coordination.writes import record_builder
+from dynamo.coordination.writes.building import limits as record_limits
 from dynamo.limits import Limits, Timing
 from dynamo.messages.strong import ACCEPT_REQUEST
 from dynamo.model.types import NodeId, TableId
@@ -114,7 +114,7 @@ def test_the_attempts_of_a_change_count_once_in_a_document(monkeypatch: pytest.M
         with pytest.raises(ValueTooLarge):
             await db.table("crdt").set("k").add(20)
 
-    monkeypatch.setattr(record_builder, "ENTRIES_MAX", 20)
+    monkeypatch.setattr(record_limits, "ENTRIES_MAX", 20)
     Simulation(0, CONFIG).run(scenario)
 
 

@@ -10,7 +10,8 @@ import pytest
 from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.coordination.writes import documents, lease, record_builder
+from dynamo.coordination.writes import documents, lease
+from dynamo.coordination.writes.building import crdt as crdt_write
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes
 from dynamo.errors import Code
 from dynamo.membership import upgrade
@@ -312,7 +313,7 @@ class TestBeforeTheUpgradeIsFinalized:
         run(outlast_lease_beside_0_6_0, when, monkeypatch)
 
     def test_ignoring_the_lease_would_lose_an_entry(self, monkeypatch):
-        monkeypatch.setattr(record_builder, "check_lease", lambda *_: None)
+        monkeypatch.setattr(crdt_write, "check_lease", lambda *_: None)
         with pytest.raises(LostEntry):
             run(outlast_lease_beside_0_6_0, "late", monkeypatch)
 

@@ -10,7 +10,7 @@ from dynamo.coordination.identity import Identity
 from dynamo.coordination.reads import query
 from dynamo.coordination.reads.pages import Page, RangeResponse, merged_page
 from dynamo.coordination.request_ids import REPAIRS, TAG_MASK
-from dynamo.coordination.writes import record_builder
+from dynamo.coordination.writes.building import plain
 from dynamo.coordination.writes.outcomes import NOT_APPLIED, OutcomeCoordinator
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.kernel import cold_reads
@@ -354,7 +354,7 @@ MUTATIONS = {
     ),
     "bare dot shipped": Mutation(
         "The history is replicated without the siblings that it covers, so they vanish.",
-        ((record_builder, "apply_write", _bare_dot),),
+        ((plain, "apply_write", _bare_dot),),
     ),
     "replica overwrites": Mutation(
         "The last record to arrive wins, instead of being merged.",
@@ -367,7 +367,7 @@ MUTATIONS = {
     ),
     "put returns a context of unseen siblings": Mutation(
         "The writer's next put replaces what it never saw.",
-        ((record_builder, "writer_context", _put_sees_all),),
+        ((plain, "writer_context", _put_sees_all),),
     ),
     "merge forgets operations": Mutation(
         "A retry is applied twice, also after its value was replaced.",

@@ -8,7 +8,7 @@ from dynamo.config import Limits, NodeLimits
 from dynamo.coordination.admission import AdmissionControl
 from dynamo.coordination.reads.get import GetCoordinator
 from dynamo.coordination.reads.read_repair import ReadRepair
-from dynamo.coordination.writes import record_builder
+from dynamo.coordination.writes.building import plain
 from dynamo.coordination.writes.put import PutCoordinator
 from dynamo.errors import CorruptData
 from dynamo.kernel.kernel import Kernel
@@ -131,7 +131,7 @@ _CUT_OFF = ScenarioConfig(
 MUTATIONS = {
     "delete forgets the history": Mutation(
         "A record that is removed at once comes back from a replica that has missed the delete.",
-        ((record_builder, "apply_write", _delete_forgets),),
+        ((plain, "apply_write", _delete_forgets),),
     ),
     "refusal counted as an acknowledgement": Mutation(
         "A write that a full replica refused counts towards W.",
