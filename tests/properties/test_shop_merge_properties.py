@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from shop.store import MemoryStore
+from shop.store import MemoryHandoff, MemoryStore
 
 from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import CartTable, build_draft
@@ -154,7 +154,7 @@ class StoredSites:
         await table.update("ann", lambda parts: build_draft(parts).after(change), timeout_ms=1000)
 
     def _table(self, site: int) -> CartTable:
-        return CartTable(self._tables[site], lambda: 0, Isolation(), lambda: None)
+        return CartTable(self._tables[site], lambda: 0, Isolation(), MemoryHandoff(), lambda: None)
 
 
 class History:

@@ -53,6 +53,8 @@ class GetCartRequest(_message.Message):
     ALLOW_MISSING_REPLICA_FIELD_NUMBER: _builtins.int
     REQUIRE_REPLICA_FIELD_NUMBER: _builtins.int
     DISPLAY_FIELD_NUMBER: _builtins.int
+    REQUIRE_ALL_VIEWS_FIELD_NUMBER: _builtins.int
+    GUEST_CART_ID_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     """Chosen by the caller."""
     require_quorum: _builtins.bool
@@ -64,6 +66,12 @@ class GetCartRequest(_message.Message):
     require_replica: _builtins.bool
     """Fail if no replica of the cart is reachable, instead of returning it as empty and incomplete."""
     display: Global___CartDisplay.ValueType
+    require_all_views: _builtins.bool
+    """Like require_quorum, but wait until an incomplete view on any reachable node counts towards
+    Cart.has_unshown_lines. UNAVAILABLE if more than one zone, or else host, is missing.
+    """
+    guest_cart_id: _builtins.str
+    """With require_all_views: a cart that is merged into this one, and whose views count too."""
     def __init__(
         self,
         *,
@@ -72,10 +80,12 @@ class GetCartRequest(_message.Message):
         allow_missing_replica: _builtins.bool = ...,
         require_replica: _builtins.bool = ...,
         display: Global___CartDisplay.ValueType = ...,
+        require_all_views: _builtins.bool = ...,
+        guest_cart_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "display", b"display", "require_quorum", b"require_quorum", "require_replica", b"require_replica"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_missing_replica", b"allow_missing_replica", "cart_id", b"cart_id", "display", b"display", "guest_cart_id", b"guest_cart_id", "require_all_views", b"require_all_views", "require_quorum", b"require_quorum", "require_replica", b"require_replica"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

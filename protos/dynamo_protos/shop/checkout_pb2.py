@@ -28,7 +28,7 @@ from dynamo_protos.shop import pricing_pb2 as dynamo__protos_dot_shop_dot_pricin
 from dynamo_protos.shop import shipping_pb2 as dynamo__protos_dot_shop_dot_shipping__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/checkout.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a\x1e\x64ynamo_protos/shop/order.proto\x1a dynamo_protos/shop/pricing.proto\x1a!dynamo_protos/shop/shipping.proto\"\xfe\x01\n\x12\x43reateQuoteRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x15\n\rcurrency_code\x18\x03 \x01(\t\x12\x0f\n\x07user_id\x18\x04 \x01(\t\x12\x17\n\x0fpromotion_codes\x18\x05 \x03(\t\x12\x17\n\x0fshipping_option\x18\x06 \x01(\t\x12\x0e\n\x06member\x18\x07 \x01(\x08\x12\x16\n\x0everify_address\x18\x08 \x01(\x08\x12\x1c\n\x05lines\x18\t \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cignore_stock\x18\n \x01(\x08\"\x88\x02\n\x05Quote\x12!\n\x05lines\x18\x01 \x03(\x0b\x32\x12.shop.v1.OrderLine\x12%\n\rshipping_cost\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12%\n\tbreakdown\x18\x04 \x01(\x0b\x32\x12.shop.v1.Breakdown\x12\x13\n\x0bquote_token\x18\x05 \x01(\t\x12\x12\n\nexpires_ms\x18\x06 \x01(\x03\x12+\n\x08\x64\x65livery\x18\x07 \x01(\x0b\x32\x19.shop.v1.GetQuoteResponse\x12\x19\n\x11short_product_ids\x18\x08 \x03(\t\"\x8e\x04\n\x11PlaceOrderRequest\x12\x17\n\x0fidempotency_key\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x03 \x01(\t\x12\x15\n\rcurrency_code\x18\x04 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x05 \x01(\x0b\x32\x10.shop.v1.Address\x12\r\n\x05\x65mail\x18\x06 \x01(\t\x12\x12\n\ncard_token\x18\x07 \x01(\t\x12&\n\x0e\x65xpected_total\x18\x08 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10\x63hallenge_answer\x18\t \x01(\t\x12\x17\n\x0fpromotion_codes\x18\n \x03(\t\x12\x17\n\x0fshipping_option\x18\x0b \x01(\t\x12\x0e\n\x06member\x18\x0c \x01(\x08\x12\x13\n\x0bquote_token\x18\r \x01(\t\x12\x12\n\nip_address\x18\x0e \x01(\t\x12\x1a\n\x12\x61\x63\x63ount_created_ms\x18\x0f \x01(\x03\x12\x17\n\x0f\x62illing_country\x18\x10 \x01(\t\x12\x18\n\x10\x63\x61rd_fingerprint\x18\x11 \x01(\t\x12!\n\x05\x63\x61rds\x18\x12 \x03(\x0b\x32\x12.shop.v1.CardShare\x12\x14\n\x0c\x63hallenge_id\x18\x13 \x01(\t\x12\x16\n\x0everify_address\x18\x14 \x01(\x08\x12\x14\n\x0c\x61\x63\x63ount_name\x18\x15 \x01(\t\"?\n\tCardShare\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\x1e\n\x06\x61mount\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\"\xae\x01\n\x08\x43heckout\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.CheckoutState\x12\x1d\n\x05order\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Order\x12\x11\n\tchallenge\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x14\n\x0c\x63hallenge_id\x18\x06 \x01(\t\x12\x11\n\tin_review\x18\x07 \x01(\x08\"j\n\x16PreparePurchaseRequest\x12\x17\n\x0fidempotency_key\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x03 \x01(\t\x12\x15\n\ris_cart_final\x18\x04 \x01(\x08\"\x19\n\x17PreparePurchaseResponse\"$\n\x10GetStatusRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"\"\n\x0eGetSagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"~\n\x04Saga\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12 \n\x05steps\x18\x03 \x03(\x0b\x32\x11.shop.v1.SagaStep\x12\x0e\n\x06parked\x18\x04 \x01(\t\x12#\n\x0brefund_owed\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\"\x16\n\x14ListOpenSagasRequest\"*\n\x15ListOpenSagasResponse\x12\x11\n\torder_ids\x18\x01 \x03(\t\"+\n\x15ListStuckSagasRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"O\n\x16ListStuckSagasResponse\x12\x1c\n\x05sagas\x18\x01 \x03(\x0b\x32\r.shop.v1.Saga\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"$\n\x10RetrySagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"1\n\x0fParkSagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\"X\n\x08SagaStep\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x03 \x01(\x05\x12\r\n\x05\x61t_ms\x18\x04 \x01(\x03\x12\x0e\n\x06remark\x18\x05 \x01(\t*\xa8\x01\n\rCheckoutState\x12\x1e\n\x1a\x43HECKOUT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16\x43HECKOUT_STATE_PENDING\x10\x01\x12\"\n\x1e\x43HECKOUT_STATE_REQUIRES_ACTION\x10\x02\x12\x1c\n\x18\x43HECKOUT_STATE_CONFIRMED\x10\x03\x12\x19\n\x15\x43HECKOUT_STATE_FAILED\x10\x04\x32\x93\x05\n\x0f\x43heckoutService\x12:\n\x0b\x43reateQuote\x12\x1b.shop.v1.CreateQuoteRequest\x1a\x0e.shop.v1.Quote\x12;\n\nPlaceOrder\x12\x1a.shop.v1.PlaceOrderRequest\x1a\x11.shop.v1.Checkout\x12T\n\x0fPreparePurchase\x12\x1f.shop.v1.PreparePurchaseRequest\x1a .shop.v1.PreparePurchaseResponse\x12\x39\n\tGetStatus\x12\x19.shop.v1.GetStatusRequest\x1a\x11.shop.v1.Checkout\x12\x31\n\x07GetSaga\x12\x17.shop.v1.GetSagaRequest\x1a\r.shop.v1.Saga\x12Q\n\x0eListStuckSagas\x12\x1e.shop.v1.ListStuckSagasRequest\x1a\x1f.shop.v1.ListStuckSagasResponse\x12N\n\rListOpenSagas\x12\x1d.shop.v1.ListOpenSagasRequest\x1a\x1e.shop.v1.ListOpenSagasResponse\x12\x35\n\tRetrySaga\x12\x19.shop.v1.RetrySagaRequest\x1a\r.shop.v1.Saga\x12\x33\n\x08ParkSaga\x12\x18.shop.v1.ParkSagaRequest\x1a\r.shop.v1.Saga\x12\x34\n\tCloseSaga\x12\x18.shop.v1.ParkSagaRequest\x1a\r.shop.v1.SagaB/\n\x07shop.v1B\x12\x43heckoutOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/checkout.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a\x1e\x64ynamo_protos/shop/order.proto\x1a dynamo_protos/shop/pricing.proto\x1a!dynamo_protos/shop/shipping.proto\"\xfe\x01\n\x12\x43reateQuoteRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x15\n\rcurrency_code\x18\x03 \x01(\t\x12\x0f\n\x07user_id\x18\x04 \x01(\t\x12\x17\n\x0fpromotion_codes\x18\x05 \x03(\t\x12\x17\n\x0fshipping_option\x18\x06 \x01(\t\x12\x0e\n\x06member\x18\x07 \x01(\x08\x12\x16\n\x0everify_address\x18\x08 \x01(\x08\x12\x1c\n\x05lines\x18\t \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cignore_stock\x18\n \x01(\x08\"\x88\x02\n\x05Quote\x12!\n\x05lines\x18\x01 \x03(\x0b\x32\x12.shop.v1.OrderLine\x12%\n\rshipping_cost\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x1d\n\x05total\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12%\n\tbreakdown\x18\x04 \x01(\x0b\x32\x12.shop.v1.Breakdown\x12\x13\n\x0bquote_token\x18\x05 \x01(\t\x12\x12\n\nexpires_ms\x18\x06 \x01(\x03\x12+\n\x08\x64\x65livery\x18\x07 \x01(\x0b\x32\x19.shop.v1.GetQuoteResponse\x12\x19\n\x11short_product_ids\x18\x08 \x03(\t\"\xa5\x04\n\x11PlaceOrderRequest\x12\x17\n\x0fidempotency_key\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x03 \x01(\t\x12\x15\n\rcurrency_code\x18\x04 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x05 \x01(\x0b\x32\x10.shop.v1.Address\x12\r\n\x05\x65mail\x18\x06 \x01(\t\x12\x12\n\ncard_token\x18\x07 \x01(\t\x12&\n\x0e\x65xpected_total\x18\x08 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x18\n\x10\x63hallenge_answer\x18\t \x01(\t\x12\x17\n\x0fpromotion_codes\x18\n \x03(\t\x12\x17\n\x0fshipping_option\x18\x0b \x01(\t\x12\x0e\n\x06member\x18\x0c \x01(\x08\x12\x13\n\x0bquote_token\x18\r \x01(\t\x12\x12\n\nip_address\x18\x0e \x01(\t\x12\x1a\n\x12\x61\x63\x63ount_created_ms\x18\x0f \x01(\x03\x12\x17\n\x0f\x62illing_country\x18\x10 \x01(\t\x12\x18\n\x10\x63\x61rd_fingerprint\x18\x11 \x01(\t\x12!\n\x05\x63\x61rds\x18\x12 \x03(\x0b\x32\x12.shop.v1.CardShare\x12\x14\n\x0c\x63hallenge_id\x18\x13 \x01(\t\x12\x16\n\x0everify_address\x18\x14 \x01(\x08\x12\x14\n\x0c\x61\x63\x63ount_name\x18\x15 \x01(\t\x12\x15\n\rguest_cart_id\x18\x16 \x01(\t\"?\n\tCardShare\x12\x12\n\ncard_token\x18\x01 \x01(\t\x12\x1e\n\x06\x61mount\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\"\xae\x01\n\x08\x43heckout\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.CheckoutState\x12\x1d\n\x05order\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Order\x12\x11\n\tchallenge\x18\x04 \x01(\t\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x14\n\x0c\x63hallenge_id\x18\x06 \x01(\t\x12\x11\n\tin_review\x18\x07 \x01(\x08\"j\n\x16PreparePurchaseRequest\x12\x17\n\x0fidempotency_key\x18\x01 \x01(\t\x12\x0f\n\x07user_id\x18\x02 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x03 \x01(\t\x12\x15\n\ris_cart_final\x18\x04 \x01(\x08\"\x19\n\x17PreparePurchaseResponse\"$\n\x10GetStatusRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"\"\n\x0eGetSagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"~\n\x04Saga\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\r\n\x05stage\x18\x02 \x01(\t\x12 \n\x05steps\x18\x03 \x03(\x0b\x32\x11.shop.v1.SagaStep\x12\x0e\n\x06parked\x18\x04 \x01(\t\x12#\n\x0brefund_owed\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\"\x16\n\x14ListOpenSagasRequest\"*\n\x15ListOpenSagasResponse\x12\x11\n\torder_ids\x18\x01 \x03(\t\"+\n\x15ListStuckSagasRequest\x12\x12\n\npage_token\x18\x01 \x01(\t\"O\n\x16ListStuckSagasResponse\x12\x1c\n\x05sagas\x18\x01 \x03(\x0b\x32\r.shop.v1.Saga\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"$\n\x10RetrySagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\"1\n\x0fParkSagaRequest\x12\x10\n\x08order_id\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\"X\n\x08SagaStep\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05state\x18\x02 \x01(\t\x12\x10\n\x08\x61ttempts\x18\x03 \x01(\x05\x12\r\n\x05\x61t_ms\x18\x04 \x01(\x03\x12\x0e\n\x06remark\x18\x05 \x01(\t*\xa8\x01\n\rCheckoutState\x12\x1e\n\x1a\x43HECKOUT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16\x43HECKOUT_STATE_PENDING\x10\x01\x12\"\n\x1e\x43HECKOUT_STATE_REQUIRES_ACTION\x10\x02\x12\x1c\n\x18\x43HECKOUT_STATE_CONFIRMED\x10\x03\x12\x19\n\x15\x43HECKOUT_STATE_FAILED\x10\x04\x32\x93\x05\n\x0f\x43heckoutService\x12:\n\x0b\x43reateQuote\x12\x1b.shop.v1.CreateQuoteRequest\x1a\x0e.shop.v1.Quote\x12;\n\nPlaceOrder\x12\x1a.shop.v1.PlaceOrderRequest\x1a\x11.shop.v1.Checkout\x12T\n\x0fPreparePurchase\x12\x1f.shop.v1.PreparePurchaseRequest\x1a .shop.v1.PreparePurchaseResponse\x12\x39\n\tGetStatus\x12\x19.shop.v1.GetStatusRequest\x1a\x11.shop.v1.Checkout\x12\x31\n\x07GetSaga\x12\x17.shop.v1.GetSagaRequest\x1a\r.shop.v1.Saga\x12Q\n\x0eListStuckSagas\x12\x1e.shop.v1.ListStuckSagasRequest\x1a\x1f.shop.v1.ListStuckSagasResponse\x12N\n\rListOpenSagas\x12\x1d.shop.v1.ListOpenSagasRequest\x1a\x1e.shop.v1.ListOpenSagasResponse\x12\x35\n\tRetrySaga\x12\x19.shop.v1.RetrySagaRequest\x1a\r.shop.v1.Saga\x12\x33\n\x08ParkSaga\x12\x18.shop.v1.ParkSagaRequest\x1a\r.shop.v1.Saga\x12\x34\n\tCloseSaga\x12\x18.shop.v1.ParkSagaRequest\x1a\r.shop.v1.SagaB/\n\x07shop.v1B\x12\x43heckoutOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,42 +36,42 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.checkout
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\022CheckoutOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_CHECKOUTSTATE']._serialized_start=2186
-  _globals['_CHECKOUTSTATE']._serialized_end=2354
+  _globals['_CHECKOUTSTATE']._serialized_start=2209
+  _globals['_CHECKOUTSTATE']._serialized_end=2377
   _globals['_CREATEQUOTEREQUEST']._serialized_start=181
   _globals['_CREATEQUOTEREQUEST']._serialized_end=435
   _globals['_QUOTE']._serialized_start=438
   _globals['_QUOTE']._serialized_end=702
   _globals['_PLACEORDERREQUEST']._serialized_start=705
-  _globals['_PLACEORDERREQUEST']._serialized_end=1231
-  _globals['_CARDSHARE']._serialized_start=1233
-  _globals['_CARDSHARE']._serialized_end=1296
-  _globals['_CHECKOUT']._serialized_start=1299
-  _globals['_CHECKOUT']._serialized_end=1473
-  _globals['_PREPAREPURCHASEREQUEST']._serialized_start=1475
-  _globals['_PREPAREPURCHASEREQUEST']._serialized_end=1581
-  _globals['_PREPAREPURCHASERESPONSE']._serialized_start=1583
-  _globals['_PREPAREPURCHASERESPONSE']._serialized_end=1608
-  _globals['_GETSTATUSREQUEST']._serialized_start=1610
-  _globals['_GETSTATUSREQUEST']._serialized_end=1646
-  _globals['_GETSAGAREQUEST']._serialized_start=1648
-  _globals['_GETSAGAREQUEST']._serialized_end=1682
-  _globals['_SAGA']._serialized_start=1684
-  _globals['_SAGA']._serialized_end=1810
-  _globals['_LISTOPENSAGASREQUEST']._serialized_start=1812
-  _globals['_LISTOPENSAGASREQUEST']._serialized_end=1834
-  _globals['_LISTOPENSAGASRESPONSE']._serialized_start=1836
-  _globals['_LISTOPENSAGASRESPONSE']._serialized_end=1878
-  _globals['_LISTSTUCKSAGASREQUEST']._serialized_start=1880
-  _globals['_LISTSTUCKSAGASREQUEST']._serialized_end=1923
-  _globals['_LISTSTUCKSAGASRESPONSE']._serialized_start=1925
-  _globals['_LISTSTUCKSAGASRESPONSE']._serialized_end=2004
-  _globals['_RETRYSAGAREQUEST']._serialized_start=2006
-  _globals['_RETRYSAGAREQUEST']._serialized_end=2042
-  _globals['_PARKSAGAREQUEST']._serialized_start=2044
-  _globals['_PARKSAGAREQUEST']._serialized_end=2093
-  _globals['_SAGASTEP']._serialized_start=2095
-  _globals['_SAGASTEP']._serialized_end=2183
-  _globals['_CHECKOUTSERVICE']._serialized_start=2357
-  _globals['_CHECKOUTSERVICE']._serialized_end=3016
+  _globals['_PLACEORDERREQUEST']._serialized_end=1254
+  _globals['_CARDSHARE']._serialized_start=1256
+  _globals['_CARDSHARE']._serialized_end=1319
+  _globals['_CHECKOUT']._serialized_start=1322
+  _globals['_CHECKOUT']._serialized_end=1496
+  _globals['_PREPAREPURCHASEREQUEST']._serialized_start=1498
+  _globals['_PREPAREPURCHASEREQUEST']._serialized_end=1604
+  _globals['_PREPAREPURCHASERESPONSE']._serialized_start=1606
+  _globals['_PREPAREPURCHASERESPONSE']._serialized_end=1631
+  _globals['_GETSTATUSREQUEST']._serialized_start=1633
+  _globals['_GETSTATUSREQUEST']._serialized_end=1669
+  _globals['_GETSAGAREQUEST']._serialized_start=1671
+  _globals['_GETSAGAREQUEST']._serialized_end=1705
+  _globals['_SAGA']._serialized_start=1707
+  _globals['_SAGA']._serialized_end=1833
+  _globals['_LISTOPENSAGASREQUEST']._serialized_start=1835
+  _globals['_LISTOPENSAGASREQUEST']._serialized_end=1857
+  _globals['_LISTOPENSAGASRESPONSE']._serialized_start=1859
+  _globals['_LISTOPENSAGASRESPONSE']._serialized_end=1901
+  _globals['_LISTSTUCKSAGASREQUEST']._serialized_start=1903
+  _globals['_LISTSTUCKSAGASREQUEST']._serialized_end=1946
+  _globals['_LISTSTUCKSAGASRESPONSE']._serialized_start=1948
+  _globals['_LISTSTUCKSAGASRESPONSE']._serialized_end=2027
+  _globals['_RETRYSAGAREQUEST']._serialized_start=2029
+  _globals['_RETRYSAGAREQUEST']._serialized_end=2065
+  _globals['_PARKSAGAREQUEST']._serialized_start=2067
+  _globals['_PARKSAGAREQUEST']._serialized_end=2116
+  _globals['_SAGASTEP']._serialized_start=2118
+  _globals['_SAGASTEP']._serialized_end=2206
+  _globals['_CHECKOUTSERVICE']._serialized_start=2380
+  _globals['_CHECKOUTSERVICE']._serialized_end=3039
 # @@protoc_insertion_point(module_scope)

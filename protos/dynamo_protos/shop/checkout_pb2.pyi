@@ -180,6 +180,7 @@ class PlaceOrderRequest(_message.Message):
     CHALLENGE_ID_FIELD_NUMBER: _builtins.int
     VERIFY_ADDRESS_FIELD_NUMBER: _builtins.int
     ACCOUNT_NAME_FIELD_NUMBER: _builtins.int
+    GUEST_CART_ID_FIELD_NUMBER: _builtins.int
     idempotency_key: _builtins.str
     """Identifies the purchase until a day after it ends."""
     user_id: _builtins.str
@@ -205,6 +206,10 @@ class PlaceOrderRequest(_message.Message):
     """As in CreateQuoteRequest. It may differ between retries, as may the next field."""
     account_name: _builtins.str
     """The recipient, if the address has no name."""
+    guest_cart_id: _builtins.str
+    """Optional: the cart that the customer sees when the login cannot be checked. As in
+    GetCartRequest. It may differ between retries.
+    """
     @_builtins.property
     def address(self) -> _common_pb2.Address: ...
     @_builtins.property
@@ -243,10 +248,11 @@ class PlaceOrderRequest(_message.Message):
         challenge_id: _builtins.str = ...,
         verify_address: _builtins.bool = ...,
         account_name: _builtins.str = ...,
+        guest_cart_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "expected_total", b"expected_total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_created_ms", b"account_created_ms", "account_name", b"account_name", "address", b"address", "billing_country", b"billing_country", "card_fingerprint", b"card_fingerprint", "card_token", b"card_token", "cards", b"cards", "cart_id", b"cart_id", "challenge_answer", b"challenge_answer", "challenge_id", b"challenge_id", "currency_code", b"currency_code", "email", b"email", "expected_total", b"expected_total", "idempotency_key", b"idempotency_key", "ip_address", b"ip_address", "member", b"member", "promotion_codes", b"promotion_codes", "quote_token", b"quote_token", "shipping_option", b"shipping_option", "user_id", b"user_id", "verify_address", b"verify_address"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["account_created_ms", b"account_created_ms", "account_name", b"account_name", "address", b"address", "billing_country", b"billing_country", "card_fingerprint", b"card_fingerprint", "card_token", b"card_token", "cards", b"cards", "cart_id", b"cart_id", "challenge_answer", b"challenge_answer", "challenge_id", b"challenge_id", "currency_code", b"currency_code", "email", b"email", "expected_total", b"expected_total", "guest_cart_id", b"guest_cart_id", "idempotency_key", b"idempotency_key", "ip_address", b"ip_address", "member", b"member", "promotion_codes", b"promotion_codes", "quote_token", b"quote_token", "shipping_option", b"shipping_option", "user_id", b"user_id", "verify_address", b"verify_address"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

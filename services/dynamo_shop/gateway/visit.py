@@ -209,14 +209,14 @@ class Visit:
         self.cookies.set(GUEST, self._guest_secret or secrets.token_urlsafe())
 
     @property
-    def _other_cart_id(self) -> str:
+    def other_cart_id(self) -> str:
         """The cart of a logged-in caller that is merged into `cart_id`."""
         return self._guest_id if self.cart_id == self.user_id else self.user_id
 
     def list_other_carts(self) -> list[str]:
         """Return the ids of all carts that are merged into a logged-in caller's."""
         retired = [_name_guest(secret) for _, secret in self.cookies.list_retired()]
-        return [self._other_cart_id, *retired]
+        return [self.other_cart_id, *retired]
 
     async def merge_carts(
         self, omit_lines: bool = True, *, is_shown: bool = False
@@ -226,11 +226,11 @@ class Visit:
             return None
         self._has_merged = True
         await self._merge_retired(self.cart_id, require_all=False)
-        return await self._merge(self._other_cart_id, self.cart_id, omit_lines, is_shown=is_shown)
+        return await self._merge(self.other_cart_id, self.cart_id, omit_lines, is_shown=is_shown)
 
     async def drain_other_carts(self) -> bool:
         """Merge a logged-in caller's other carts from all replicas; return whether that worked."""
-        is_drained = await self._drain(self._other_cart_id, self.cart_id)
+        is_drained = await self._drain(self.other_cart_id, self.cart_id)
         return is_drained and not self.cookies.list_retired()
 
     async def retire_guest_cart(self, target: str) -> None:

@@ -19,6 +19,7 @@ from dynamo_client import (
     Unavailable,
 )
 from dynamo_shop.domain.errors import CannotServe
+from dynamo_shop.store.handoff import HandoffWatch
 from dynamo_shop.store.isolation import Isolation, lacks_quorum
 from dynamo_shop.store.owner_reads import require_owners
 from dynamo_shop.store.placement import choose_regions, place_globally, place_locally
@@ -100,6 +101,10 @@ class Tables:
         if table.name in self._spanning:
             return self.isolation.guard(table)
         return self.isolation.guard_quorum(table)
+
+    def watch_handoff(self) -> HandoffWatch:
+        assert self._database is not None, "no service declares a table"
+        return self.isolation.guard_quorum(HandoffWatch(self._database))
 
     def list_remote(self) -> list[str]:
         """Return the local tables that the region in use does not store."""

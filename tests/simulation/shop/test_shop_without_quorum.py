@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import product
 
 import httpx
 import pytest
@@ -517,6 +518,77 @@ def test_bearer_token_does_not_buy_the_account_cart_that_a_guest_cart_hid(tmp_pa
         assert (await api.ok("POST", "/api/checkout", "k", **order))["state"] == "confirmed"
 
     run_two_shops(tmp_path, scenario)
+
+
+@asynccontextmanager
+async def minority_cut_off(simulation, count):
+    """Yield once the partition is known. The first `count` nodes are on the small side."""
+    nodes = list(simulation.cluster.machines)
+    pairs = list(product((*nodes[:count], "c-minority"), (*nodes[count:], "c-majority")))
+    heal = RegionFaults(simulation.cluster)._silence([*pairs, *((b, a) for a, b in pairs)])
+    await simulation.passing(12_000)
+    yield
+    heal()
+
+
+async def prepare_buyer(shop, name):
+    """Return a signed-in caller, and a function that buys its cart without cookies or a quote."""
+    api = await shop.sign_up(name)
+    card = await api.ok("POST", "/api/me/cards", **CARD)
+    order = {"address": ADDRESS, "card_token": card["card_token"]}
+
+    async def buy():
+        api.cookies.clear()
+        response = await api.post("/api/checkout", json=order, headers={"idempotency-key": "k"})
+        return response.status_code
+
+    return api, buy
+
+
+@pytest.mark.parametrize("caller", ["grpc", "bearer"])
+@pytest.mark.parametrize(("nodes", "cut_off", "side"), [(3, 1, 0), (5, 1, 0), (5, 2, 0), (5, 2, 1)])
+def test_no_unseen_line_is_bought_while_a_partition_heals(tmp_path, nodes, cut_off, side, caller):
+    async def scenario(simulation, *shops):
+        async def read_on_small_side(api):
+            other = shops[0].guest()
+            other.headers["authorization"] = api.headers["authorization"]
+            return await other.ok("GET", "/api/cart")
+
+        async def show_part(api):
+            """Return whether the small side showed an incomplete cart without the hat."""
+            if caller == "grpc":
+                cart = await shops[0].call("cart.GetCart", cart_id=api.user_id)
+                return cart.may_be_incomplete and not cart.lines
+            return await read_on_small_side(api) == {"lines": [], "may_be_incomplete": True}
+
+        async def buy_at_once(buy):
+            while (status := await buy()) in (503, 504):
+                await simulation.passing(20)
+            return status
+
+        buyers = [await prepare_buyer(shops[side], f"ann{number}") for number in range(6)]
+        await read_on_small_side(buyers[0][0])  # that gateway fetches the tokens' key
+        async with minority_cut_off(simulation, cut_off):
+            for api, _ in buyers:
+                line = {"product_id": "hat", "quantity": 1, "request_id": "hat"}
+                await shops[1].call("cart.AddItem", cart_id=api.user_id, **line)
+            misled = [buy for api, buy in buyers if await show_part(api)]
+            assert {await buy() for buy in misled} == {503}
+        assert {*await asyncio.gather(*map(buy_at_once, misled))} == {409}
+
+    run_two_shops(tmp_path, scenario, nodes=nodes)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_purchase_without_a_quote_survives_the_loss_of_a_node(tmp_path, nodes):
+    async def scenario(simulation, _, shop):
+        buyers = [await prepare_buyer(shop, f"ann{number}") for number in range(4)]
+        async with minority_cut_off(simulation, 1):
+            for api, buy in buyers:
+                await api.ok("POST", "/api/cart/items", product_id="hat", quantity=1)
+                assert await buy() == 200
+
+    run_two_shops(tmp_path, scenario, nodes=nodes)
 
 
 def test_other_tables_need_r_owners_although_their_pr_is_1(tmp_path):

@@ -61,7 +61,9 @@ class MemoryDocuments:
         self.timeouts.append(timeout_ms)
         return Map(_Document(self, key.encode() if isinstance(key, str) else key))
 
-    async def batch_get(self, keys: Sequence[str], *, timeout_ms: float) -> list[Item]:
+    async def batch_get(
+        self, keys: Sequence[str], *, r: int | None = None, timeout_ms: float
+    ) -> list[Item]:
         self.timeouts.append(timeout_ms)
         await self.store.read(self.name)
         records = (self.read_record(key.encode()) for key in keys)

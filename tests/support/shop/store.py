@@ -83,6 +83,13 @@ class _Value(NamedTuple):
     data: bytes
 
 
+class MemoryHandoff:
+    """This store has no hints."""
+
+    async def wait(self, timeout_ms: float) -> bool:
+        return True
+
+
 class MemoryStore:
     def __init__(self, fault_hook: FaultHook = no_faults) -> None:
         self.restores = 0
@@ -126,6 +133,9 @@ class MemoryStore:
             self.table_ids[name] = max(self.table_ids.values()) + 1
         for (key, sort_key), (value,) in backup[0][name].dump().items():
             await self.strong(name).put(key, value, sort_key=sort_key)
+
+    def watch_handoff(self) -> MemoryHandoff:
+        return MemoryHandoff()
 
     def count_replicas(self, name: str) -> int:
         return 3

@@ -28,8 +28,8 @@ async def require_product(visit: Visit, product_id: str) -> None:
 async def require_shown_lines(visit: Visit) -> None:
     """Raise HttpError if the caller last saw an incomplete cart, and the whole one differs.
 
-    Checkout checks this too, by a mark in the cart. Unlike the cookie, that mark can still be on
-    the nodes that showed the incomplete cart.
+    Checkout checks this too, by a mark in the cart. Unlike the cookie, that mark can be on
+    an unreachable node.
     """
     if shown := visit.cookies.get(SHOWN_CART):
         cart = await visit.call(

@@ -88,8 +88,9 @@ async def _place_order(
 ) -> checkout_pb2.Checkout:
     if request.challenge_answer:
         return await _send_order(visit, request, user)
-    is_merged = user is not None or bool(request.quote_token)
-    preparing = prepare_purchase(visit, is_merged, request.cart_id)
+    is_priced_click = user is not None and request.HasField("expected_total")
+    is_cart_final = is_priced_click or bool(request.quote_token)
+    preparing = prepare_purchase(visit, is_cart_final, request.cart_id)
     return (await await_both(preparing, _send_order(visit, request, user)))[1]
 
 
@@ -104,6 +105,7 @@ async def _send_order(
             user, cards = await reading
         else:
             (user, cards), _ = await await_both(reading, visit.merge_carts())
+            request.guest_cart_id = visit.other_cart_id
             if not (request.HasField("expected_total") or request.challenge_answer):
                 await require_shown_lines(visit)
     else:

@@ -33,7 +33,8 @@ from dynamo_shop.services.cart.logic import (
     prune_tombstones,
 )
 from dynamo_shop.services.cart.shown import is_unused
-from dynamo_shop.store.isolation import QUORUM_WAIT_MS, Isolation
+from dynamo_shop.store.handoff import NODE_WAIT_MS, POLL_MS, HandoffWatch
+from dynamo_shop.store.isolation import QUORUM_WAIT_MS, Isolation, lacks_quorum
 from dynamo_shop.util.deadline import Deadline
 
 PARTS_MAX = 64
@@ -102,11 +103,13 @@ class CartTable:
         table: Table,
         wall_ms: WallClock,
         isolation: Isolation,
+        handoff: HandoffWatch,
         on_fallback: Callable[[], None],
     ) -> None:
         """`on_fallback` is called after each write that waited for only one replica."""
         self._table, self._wall_ms = table, wall_ms
         self._isolation, self._on_fallback = isolation, on_fallback
+        self._handoff = handoff
 
     async def get(self, key: str | bytes, *, timeout_ms: float) -> Item:
         parts, _ = await self._isolation.run_with_fallback(partial(self._read, key), timeout_ms)
@@ -145,33 +148,63 @@ class CartTable:
             return await self.read_quorum(key, timeout_ms)
         return build_draft(decode_parts(document))
 
-    async def read_for_purchase(
-        self, key: str, replicas: int, timeout_ms: float, allow_missing: bool
+    async def confirm_empty(
+        self, key: str, draft: CartDraft, replicas: int, timeout_ms: float, *, allow_missing: bool
     ) -> CartDraft:
-        """Read a quorum, and all replicas before reporting an empty cart: one may have its lines.
+        """Return `draft`, but read all replicas if it is empty: one may have the cart's lines.
 
         Without `allow_missing`, raises Unavailable if a replica is missing and the others know
         nothing of the cart.
         """
-        deadline = Deadline(timeout_ms)
-        draft = await self.read_quorum(key, timeout_ms)
         if draft.cart.edits:
             return draft
         try:
-            return await self.read_all(key, replicas, min(QUORUM_WAIT_MS, deadline.left_ms()))
+            return await self.read_all(key, replicas, min(QUORUM_WAIT_MS, timeout_ms))
         except Unavailable:
             if is_unused(draft.cart) and not allow_missing:
                 raise
             return draft
+
+    async def read_settled(
+        self, keys: Sequence[str], replicas: int, timeout_ms: float
+    ) -> list[CartDraft]:
+        """Read carts with every change and mark that a reachable node has. Raises Unavailable."""
+        deadline = Deadline(timeout_ms)
+        while True:
+            has_all_nodes = await self._handoff.wait(deadline.left_ms() / 2)
+            wait_ms = deadline.left_ms() / 2
+            wait_ms = wait_ms if has_all_nodes else min(NODE_WAIT_MS, wait_ms)
+            try:
+                drafts = await self._read_batch(keys, replicas, wait_ms)
+                # This read is also partial if only one of the N answers is a hint.
+                return [draft._replace(may_be_incomplete=False) for draft in drafts]
+            except InvalidRequest:  # N has been lowered
+                break
+            except Unavailable as error:
+                if not has_all_nodes:
+                    break
+                if not lacks_quorum(error) or deadline.is_over(timeout_ms / 4):
+                    raise
+            await asyncio.sleep(POLL_MS / 1000)  # a node has just failed, or just returned
+        return await self._read_batch(keys, None, deadline.left_ms())
+
+    async def _read_batch(
+        self, keys: Sequence[str], r: int | None, timeout_ms: float
+    ) -> list[CartDraft]:
+        drafts = []
+        for result in await self._table.batch_get(keys, r=r, timeout_ms=timeout_ms):
+            if isinstance(result, DynamoError):
+                raise result
+            drafts.append(build_draft(_decode_item(result)))
+        return drafts
 
     async def add(self, key: str, delta: Cart, timeout_ms: float) -> None:
         """Write a delta to a quorum without reading the cart."""
         await self._write(key, delta, False, min(QUORUM_WAIT_MS, timeout_ms))
 
     async def save_marks(self, key: str, delta: Cart, timeout_ms: float, *, use_one: bool) -> None:
-        """Write what a read records (shown.py). A cart stays readable if that fails."""
-        with suppress(DynamoError):
-            await self._write(key, delta, use_one, min(QUORUM_WAIT_MS, timeout_ms))
+        """Write what a read records (shown.py). Raises DynamoError."""
+        await self._write(key, delta, use_one, timeout_ms)
 
     async def update(
         self, key: str | bytes, fn: Callable[[list[Any]], CartDraft], *, timeout_ms: float

@@ -2,9 +2,10 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TypeAlias
 
-from dynamo_client import Unavailable
+from dynamo_client import DynamoError, Unavailable
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2, privacy_pb2
 from dynamo_protos.shop.cart_pb2 import CART_DISPLAY_NONE, CART_DISPLAY_PART, CART_DISPLAY_WHOLE
 from dynamo_shop.domain.errors import InvalidArgument
@@ -40,6 +41,7 @@ from dynamo_shop.services.cart.shown import (
     record_view,
 )
 from dynamo_shop.store.coalescer import WriteCoalescer
+from dynamo_shop.store.isolation import QUORUM_WAIT_MS
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
 
@@ -58,7 +60,11 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         self._documents = host.tables.table(CARTS.name)
         count = host.calls.metrics.cart_fallback_writes.inc
         self._table = CartTable(
-            self._documents, host.wall_ms, host.tables.isolation, on_fallback=count
+            self._documents,
+            host.wall_ms,
+            host.tables.isolation,
+            host.tables.watch_handoff(),
+            on_fallback=count,
         )
         self._carts = WriteCoalescer[CartDraft](self._table, build_draft, lambda draft: draft)
         self._replicas = host.tables.count_replicas(CARTS.name)
@@ -68,10 +74,10 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def GetCart(self, request: cart_pb2.GetCartRequest, timeout_ms: float) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
         deadline = Deadline(timeout_ms)
-        if request.require_quorum:
-            draft = await self._table.read_for_purchase(
-                request.cart_id, self._replicas, timeout_ms, request.allow_missing_replica
-            )
+        if request.guest_cart_id and not request.require_all_views:
+            raise InvalidArgument("guest_cart_id", "guest_cart_id needs require_all_views")
+        if request.require_quorum or request.require_all_views:
+            draft = await self._read_for_purchase(request, deadline)
         elif request.require_replica:
             draft = await self._table.read_replica(request.cart_id, timeout_ms)
         else:
@@ -221,6 +227,28 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         await self._documents.map(request.user_id, timeout_ms=timeout_ms).clear()
         return privacy_pb2.Erasure()
 
+    async def _read_for_purchase(
+        self, request: cart_pb2.GetCartRequest, deadline: Deadline
+    ) -> CartDraft:
+        id = request.cart_id
+        guests: list[CartDraft] = []
+        if request.require_all_views:
+            ids = [id]
+            if request.guest_cart_id:
+                check_id("guest_cart_id", request.guest_cart_id)
+                ids.append(request.guest_cart_id)
+            draft, *guests = await self._table.read_settled(ids, self._replicas, deadline.left_ms())
+        else:
+            draft = await self._table.read_quorum(id, deadline.left_ms())
+        allow_missing = request.allow_missing_replica
+        draft = await self._table.confirm_empty(
+            id, draft, self._replicas, deadline.left_ms(), allow_missing=allow_missing
+        )
+        for guest in guests:  # the merge may have missed its marks
+            marks = list_open_marks(guest.cart)
+            draft = draft._replace(cart=inherit_mark(draft.cart, marks, self._wall_ms()))
+        return draft
+
     async def _change_line(
         self, request: Request, change: Callable[[Cart], Cart], timeout_ms: float
     ) -> cart_pb2.Cart:
@@ -261,12 +289,18 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def _show(
         self, cart_id: str, draft: CartDraft, display: Display, deadline: Deadline
     ) -> cart_pb2.Cart:
-        """Return a cart that was only read. This writes during an outage, and once after it."""
+        """Return a cart that was only read. This writes during an outage, and once after it.
+
+        An incomplete cart is not shown unless its mark is stored.
+        """
         shown = self._record_view(draft, display)
         if shown.cart is not draft.cart:
-            delta = shown.cart.delta_since(draft.cart)
-            use_one = _is_incomplete(draft, display)
-            await self._table.save_marks(cart_id, delta, deadline.left_ms(), use_one=use_one)
+            save = partial(self._table.save_marks, cart_id, shown.cart.delta_since(draft.cart))
+            if _is_incomplete(draft, display):
+                await save(deadline.left_ms(), use_one=True)
+            else:
+                with suppress(DynamoError):  # the next view ends the marks
+                    await save(min(QUORUM_WAIT_MS, deadline.left_ms()), use_one=False)
         return _to_proto(cart_id, shown, display)
 
     def _record_view(self, draft: CartDraft, display: Display) -> CartDraft:

@@ -3,8 +3,9 @@
     "shown HASH" -> time    the lines with this hash were shown as an incomplete cart
     "ended HASH" -> time    a complete cart was shown after that mark
 
-Invariant: while a cart has open marks, a purchase without a quote buys only lines that match one.
-A complete cart ends only the marks that it has read, so a mark that arrives late still counts.
+Invariant: while a cart has open marks, a purchase without a quote buys only lines that match the
+newest. It looks for marks on every reachable node (`CartTable.read_settled`). A complete cart ends
+only the marks that it has read, so a mark that arrives late still counts.
 
 Marks are stored among the tombstones, which every release merges, and whose ids have no spaces.
 """
@@ -48,7 +49,7 @@ def has_unshown_lines(cart: Cart, *, is_complete: bool) -> bool:
     marks = list_open_marks(cart)
     if is_complete and not marks:
         return False
-    return hash_lines(lines(cart)) not in marks
+    return not _is_newest(hash_lines(lines(cart)), marks)
 
 
 def is_unused(cart: Cart) -> bool:
@@ -57,10 +58,15 @@ def is_unused(cart: Cart) -> bool:
 
 
 def _open_mark(cart: Cart, hash: str, now_ms: int) -> Cart:
-    if hash in list_open_marks(cart):
+    marks = list_open_marks(cart)
+    if _is_newest(hash, marks):
         return cart
-    when_ms = max(now_ms, _get_end_ms(cart, hash) + 1)
-    return cart.merge(Cart({}, {_SHOWN + hash: when_ms}))
+    latest_ms = max([_get_end_ms(cart, hash), *marks.values()])
+    return cart.merge(Cart({}, {_SHOWN + hash: max(now_ms, latest_ms + 1)}))
+
+
+def _is_newest(hash: str, marks: dict[str, int]) -> bool:
+    return hash in marks and all(marks[hash] > marks[other] for other in marks.keys() - {hash})
 
 
 def _get_end_ms(cart: Cart, hash: str) -> int:

@@ -20,6 +20,7 @@ _VARYING_FIELDS = (
     "card_fingerprint",
     "verify_address",
     "account_name",
+    "guest_cart_id",
 )
 
 

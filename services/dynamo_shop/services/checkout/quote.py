@@ -81,8 +81,6 @@ class Quote(NamedTuple):
     breakdown: pricing_pb2.Breakdown | None
     """None without promotions, codes and tax: the total is then the lines plus shipping."""
     delivery: shipping_pb2.GetQuoteResponse
-    has_unshown_lines: bool = False
-    """Whether the customer last saw an incomplete cart with other lines."""
 
     @property
     def capped_promotion_ids(self) -> list[str]:
@@ -187,29 +185,48 @@ class QuoteBuilder:
         await self._refreshed.get(None, refresh)
 
     async def prepare_cart(self, order_id: str, cart_id: str, deadline: Deadline) -> None:
-        """Read the cart for this order's `price_cart`, and have the catalog cache its products."""
+        """Read the cart for this order's `read_cart`, and have the catalog cache its products."""
         read = partial(self._read_cart, cart_id, False, deadline)
         cart = await self._carts.get((order_id, cart_id), read)
         await self._fetch_products([line.product_id for line in cart.lines], "", deadline)
 
+    async def read_cart(
+        self, cart_id: str, deadline: Deadline, *, order_id: str = "", allow_missing: bool = False
+    ) -> cart_pb2.Cart:
+        """Read a quorum, unless `prepare_cart` has done so for this order."""
+        read = partial(self._read_cart, cart_id, allow_missing, deadline)
+        cart = await (self._carts.get((order_id, cart_id), read) if order_id else read())
+        self._carts.invalidate((order_id, cart_id))
+        return cart
+
+    async def read_cart_views(
+        self, cart_id: str, guest_cart_id: str, deadline: Deadline
+    ) -> cart_pb2.Cart:
+        """Read a cart so that its `has_unshown_lines` can be relied on."""
+        carts = self._peers.stub("cart", cart_pb2_grpc.CartServiceStub)
+        request = cart_pb2.GetCartRequest(
+            cart_id=cart_id,
+            require_quorum=True,
+            require_all_views=True,
+            guest_cart_id=guest_cart_id,
+            display=cart_pb2.CART_DISPLAY_NONE,
+        )
+        return await call_peer(carts.GetCart, request, deadline.left_ms())
+
     async def price_cart(
         self,
-        cart_id: str,
+        cart: cart_pb2.Cart,
         address: common_pb2.Address,
         currency_code: str,
         deadline: Deadline,
         terms: Terms = DEFAULT_TERMS,
-        allow_missing_replica: bool = False,
-        order_id: str = "",
     ) -> Quote:
         """Raises FailedPrecondition if the cart is empty or holds a removed product."""
-        read = partial(self._read_cart, cart_id, allow_missing_replica, deadline)
-        cart = await (self._carts.get((order_id, cart_id), read) if order_id else read())
-        self._carts.invalidate((order_id, cart_id))
         if not cart.lines:
-            raise FailedPrecondition("CART_EMPTY", f"cart {cart_id!r} is empty; add an item first")
+            message = f"cart {cart.cart_id!r} is empty; add an item first"
+            raise FailedPrecondition("CART_EMPTY", message)
         quote = await self.price_lines(cart.lines, address, currency_code, deadline, terms)
-        return quote._replace(cart_context=cart.context, has_unshown_lines=cart.has_unshown_lines)
+        return quote._replace(cart_context=cart.context)
 
     async def price_lines(
         self,

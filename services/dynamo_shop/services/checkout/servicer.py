@@ -84,9 +84,8 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             quote = await self._quotes.price_lines(request.lines, *terms)
         else:
             check_id("cart_id", request.cart_id)
-            quote = await self._quotes.price_cart(
-                request.cart_id, *terms, allow_missing_replica=True
-            )
+            cart = await self._quotes.read_cart(request.cart_id, deadline, allow_missing=True)
+            quote = await self._quotes.price_cart(cart, *terms)
         token, expires_ms = issue_token(quote, self._wall_ms())
         short: list[str] = []
         if not request.ignore_stock:
@@ -274,13 +273,15 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             address.name = address.name or " ".join(request.account_name.split())
             check_address_lengths("", address)
         signals = _read_signals(request)
+        is_bound = request.quote_token or request.HasField("expected_total")
+        if is_bound:
+            cart = await self._quotes.read_cart(request.cart_id, deadline, order_id=order_id)
+        else:
+            cart = await self._quotes.read_cart_views(
+                request.cart_id, request.guest_cart_id, deadline
+            )
         quote = await self._quotes.price_cart(
-            request.cart_id,
-            address,
-            request.currency_code,
-            deadline,
-            _read_terms(request),
-            order_id=order_id,
+            cart, address, request.currency_code, deadline, _read_terms(request)
         )
         now_ms = self._wall_ms()
         check_quote(quote, request.quote_token, now_ms)
@@ -288,8 +289,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             raise FailedPrecondition(
                 "PRICE_CHANGED", "the total differs from expected_total; request a new quote"
             )
-        is_bound = request.quote_token or request.HasField("expected_total")
-        if quote.has_unshown_lines and not is_bound:
+        if cart.has_unshown_lines and not is_bound:
             raise UnshownLines
         order = order_pb2.Order(
             order_id=order_id,

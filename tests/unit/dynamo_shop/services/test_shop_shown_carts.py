@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from shop.gateway import ADDRESS, CARD, Web, running_gateway
+from shop.store import Fault
 
 from dynamo_client import Code, Failure, QuorumNotReached
 from dynamo_protos import hipstershop_pb2 as demo
@@ -111,6 +112,24 @@ async def test_merge_moves_the_mark_of_a_guest_cart(web: Web, is_part: bool) -> 
     assert await buy(web) == ["hat", "mug"]
 
 
+async def test_mark_of_an_unmerged_guest_cart_counts(web: Web) -> None:
+    await add(web, "ann", "hat")
+    await add(web, "guest", "mug", display=CART_DISPLAY_PART)
+    assert await buy(web, guest_cart_id="guest") == "PRICE_CHANGED"
+
+
+async def test_incomplete_cart_is_not_shown_without_its_mark(
+    web: Web, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse_writes(table: str, is_write: bool) -> Fault | None:
+        return Fault.REFUSED if is_write and table == "shop_cart" else None
+
+    monkeypatch.setattr(web.shop.tables, "fault_hook", refuse_writes)
+    with owners_down(web), pytest.raises(PeerFailed) as refusal:
+        await web.call("cart.GetCart", cart_id="ann")
+    assert refusal.value.code == "UNAVAILABLE"
+
+
 async def test_bearer_token_without_cookies(web: Web) -> None:
     ann = await web.sign_up("ann")
     card = await ann.ok("POST", "/api/me/cards", **CARD)
@@ -162,6 +181,13 @@ def test_late_mark_counts_although_a_complete_cart_was_shown_after_it() -> None:
     owners = record_view(add_item(EMPTY, "hat", 1, "a", 1), 3, is_complete=True)
     hint = record_view(add_item(EMPTY, "mug", 1, "b", 2), 2, is_complete=False)
     assert has_unshown_lines(owners.merge(hint), is_complete=True)
+
+
+def test_only_the_last_incomplete_view_allows_a_purchase() -> None:
+    one_side = record_view(add_item(EMPTY, "hat", 1, "a", 1), 1, is_complete=False)
+    cart = one_side.merge(record_view(EMPTY, 2, is_complete=False))
+    assert has_unshown_lines(cart, is_complete=True)
+    assert not has_unshown_lines(record_view(cart, 0, is_complete=False), is_complete=True)
 
 
 def test_same_lines_are_marked_again_with_a_clock_that_is_behind() -> None:

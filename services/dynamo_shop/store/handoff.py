@@ -1,0 +1,119 @@
+"""Wait for hinted handoff, so that a read of all owners sees every write on a reachable node.
+
+A write during an outage may be acknowledged by fallback nodes alone, and reads pass those over as
+soon as the owners are back. A node deletes a hint only after its owner has stored it.
+
+One failure domain may be missing, because the shop promises to survive its loss. More than that
+could hold all W copies of a write.
+"""
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
+from dynamo.model.types import NodeId
+from dynamo_client import Code, Database, Failure, QuorumNotReached, Unavailable
+from dynamo_shop.util.deadline import Deadline
+
+NODE_WAIT_MS = 250
+"""How long the last failure domain may take to respond. Raising it slows every wait while a node is
+silent; lowering it counts more slow nodes as missing."""
+HINTS_WAIT_MS = 2000
+"""How long to wait for pending hints. Raising it ties up more requests behind a long backlog;
+lowering it refuses more of them just after an outage."""
+POLL_MS = 50
+_DOMAINS_MIN = 3
+"""With fewer zones or hosts than this, one of them holds a quorum, so it is no failure domain."""
+_DOMAIN_KINDS = (attrgetter("zone"), attrgetter("host"), attrgetter("node"))
+
+Statuses = Mapping[NodeId, Mapping[str, Any]]
+
+
+class HandoffWatch:
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._turn = asyncio.Lock()
+        self._polls_started = 0
+        self._latest_poll = 0
+        self._latest: Statuses = {}
+
+    async def wait(self, timeout_ms: float) -> bool:
+        """Wait until no serving node is owed a hint. Return whether every node is serving.
+
+        Raises Unavailable if that takes too long, or several failure domains are missing.
+        """
+        patience = Deadline(HINTS_WAIT_MS)
+        domains = self._assign_domains()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ms / 1000):
+                while True:
+                    statuses = await self._share_poll(domains, timeout_ms)
+                    serving = {at for at, each in statuses.items() if each["state"] == "serving"}
+                    if _count_missing(domains, serving) > 1:
+                        missing = ", ".join(sorted(domains.keys() - serving))
+                        raise _build_error(f"the nodes {missing} are not serving")
+                    if all(serving.isdisjoint(each["hints"]) for each in statuses.values()):
+                        return serving >= domains.keys()
+                    if patience.is_over():
+                        raise _build_error("writes from an outage have not reached their owners")
+                    await asyncio.sleep(POLL_MS / 1000)
+        raise _build_error(f"too few nodes responded within {timeout_ms:.0f} ms")
+
+    def _assign_domains(self) -> dict[NodeId, str]:
+        """Return the zone, host or name of each node in this region."""
+        region = self._database.region
+        members = [
+            member
+            for ring in filter(None, (self._database.ring(), self._database.target()))
+            for member in ring.members
+            if getattr(ring.region_of(member.node), "name", None) == region
+        ]
+        for get_domain in _DOMAIN_KINDS:
+            domains = {member.node: get_domain(member) for member in members}
+            if len({*domains.values()}) >= _DOMAINS_MIN:
+                break
+        return domains
+
+    async def _share_poll(self, domains: Mapping[NodeId, str], timeout_ms: float) -> Statuses:
+        """Return the result of a poll that began after this call. Concurrent calls share one."""
+        earlier = self._polls_started
+        async with self._turn:
+            if self._latest_poll <= earlier:
+                self._polls_started += 1
+                self._latest = await self._poll(domains, timeout_ms)
+                self._latest_poll = self._polls_started
+            return self._latest
+
+    async def _poll(self, domains: Mapping[NodeId, str], timeout_ms: float) -> Statuses:
+        statuses: dict[NodeId, Mapping[str, Any]] = {}
+
+        async def ask(node: NodeId) -> None:
+            with suppress(Unavailable):
+                response = await self._database.ask(
+                    node, STATUS_REQUEST, STATUS_RESPONSE, timeout_ms=timeout_ms
+                )
+                statuses[node] = response.status
+
+        requests = [asyncio.create_task(ask(node)) for node in domains]
+        try:
+            _, pending = await asyncio.wait(requests, timeout=NODE_WAIT_MS / 1000)
+            while pending and _count_missing(domains, statuses) > 1:
+                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            for request in {*requests} - pending:
+                request.result()
+        finally:
+            for request in requests:
+                request.cancel()
+        return statuses
+
+
+def _count_missing(domains: Mapping[NodeId, str], present: Collection[NodeId]) -> int:
+    return len({domain for node, domain in domains.items() if node not in present})
+
+
+def _build_error(problem: str) -> Unavailable:
+    message = f"{problem}, so the latest writes cannot be read; retry later"
+    return QuorumNotReached(Failure(Code.QUORUM_NOT_REACHED, message))
