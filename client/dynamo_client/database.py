@@ -559,6 +559,17 @@ class Database:
             "nodes": nodes,
         }
 
+    async def node_status(self, node: str, *, timeout_ms: float | None = None) -> dict[str, Any]:
+        """Return the state of one member, as in `status`, without waiting for the others.
+
+        `timeout_ms`: how long to wait for it; by default the connection's timeout.
+        Raises InvalidRequest if `node` is not a member.
+        """
+        timeout_ms = self._choose_timeout_ms(timeout_ms)
+        if not isinstance(node, str) or node not in self.view().rings.members:
+            raise InvalidRequest(f"{node!r} is not a member; `status` lists the members")
+        return await self._node_status(NodeId(node), STATUS_REQUEST, timeout_ms, ())
+
     async def active_protocol(self, *, timeout_ms: float | None = None) -> int:
         """Return the protocol version that the cluster uses, or 0 if no member responds.
 

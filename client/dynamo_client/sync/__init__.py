@@ -527,6 +527,14 @@ class Database:
         """
         return self._connector.wait(lambda: self._database.status(timeout_ms=timeout_ms))
 
+    def node_status(self, node: str, *, timeout_ms: float | None = None) -> dict[str, Any]:
+        """Return the state of one member, as in `status`, without waiting for the others.
+
+        `timeout_ms`: how long to wait for it; by default the connection's timeout.
+        Raises InvalidRequest if `node` is not a member.
+        """
+        return self._connector.wait(lambda: self._database.node_status(node, timeout_ms=timeout_ms))
+
     def active_protocol(self, *, timeout_ms: float | None = None) -> int:
         """Return the protocol version that the cluster uses, or 0 if no member responds.
 

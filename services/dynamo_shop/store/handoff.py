@@ -13,9 +13,7 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
-from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
-from dynamo.model.types import NodeId
-from dynamo_client import Code, Database, Failure, QuorumNotReached, Unavailable
+from dynamo_client import Code, Database, Failure, InvalidRequest, QuorumNotReached, Unavailable
 from dynamo_shop.util.deadline import Deadline
 
 NODE_WAIT_MS = 250
@@ -29,7 +27,7 @@ _DOMAINS_MIN = 3
 """With fewer zones or hosts than this, one of them holds a quorum, so it is no failure domain."""
 _DOMAIN_KINDS = (attrgetter("zone"), attrgetter("host"), attrgetter("node"))
 
-Statuses = Mapping[NodeId, Mapping[str, Any]]
+Statuses = Mapping[str, Mapping[str, Any]]
 
 
 class HandoffWatch:
@@ -62,7 +60,7 @@ class HandoffWatch:
                     await asyncio.sleep(POLL_MS / 1000)
         raise _build_error(f"too few nodes responded within {timeout_ms:.0f} ms")
 
-    def _assign_domains(self) -> dict[NodeId, str]:
+    def _assign_domains(self) -> dict[str, str]:
         """Return the zone, host or name of each node in this region."""
         region = self._database.region
         members = [
@@ -72,12 +70,12 @@ class HandoffWatch:
             if getattr(ring.region_of(member.node), "name", None) == region
         ]
         for get_domain in _DOMAIN_KINDS:
-            domains = {member.node: get_domain(member) for member in members}
+            domains: dict[str, str] = {member.node: get_domain(member) for member in members}
             if len({*domains.values()}) >= _DOMAINS_MIN:
                 break
         return domains
 
-    async def _share_poll(self, domains: Mapping[NodeId, str], timeout_ms: float) -> Statuses:
+    async def _share_poll(self, domains: Mapping[str, str], timeout_ms: float) -> Statuses:
         """Return the result of a poll that began after this call. Concurrent calls share one."""
         earlier = self._polls_started
         async with self._turn:
@@ -87,15 +85,14 @@ class HandoffWatch:
                 self._latest_poll = self._polls_started
             return self._latest
 
-    async def _poll(self, domains: Mapping[NodeId, str], timeout_ms: float) -> Statuses:
-        statuses: dict[NodeId, Mapping[str, Any]] = {}
+    async def _poll(self, domains: Mapping[str, str], timeout_ms: float) -> Statuses:
+        statuses: dict[str, Mapping[str, Any]] = {}
 
-        async def ask(node: NodeId) -> None:
-            with suppress(Unavailable):
-                response = await self._database.ask(
-                    node, STATUS_REQUEST, STATUS_RESPONSE, timeout_ms=timeout_ms
-                )
-                statuses[node] = response.status
+        async def ask(node: str) -> None:
+            with suppress(InvalidRequest):  # it has just left the cluster
+                status = await self._database.node_status(node, timeout_ms=timeout_ms)
+                if status["state"] != "unreachable":
+                    statuses[node] = status
 
         requests = [asyncio.create_task(ask(node)) for node in domains]
         try:
@@ -110,7 +107,7 @@ class HandoffWatch:
         return statuses
 
 
-def _count_missing(domains: Mapping[NodeId, str], present: Collection[NodeId]) -> int:
+def _count_missing(domains: Mapping[str, str], present: Collection[str]) -> int:
     return len({domain for node, domain in domains.items() if node not in present})
 
 

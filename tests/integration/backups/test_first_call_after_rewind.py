@@ -101,6 +101,7 @@ def bind(db, kind, name, log):
         "actions": [Action(orders, key, lambda _: VALUE) for key in ("one", "other")],
         "log": log,
         "shard": 0,
+        "node": db.ring().names[0],
     }
     _, *parameters = signature(getattr(kind, name)).parameters.values()
     named = [it for it in parameters if it.kind not in (it.VAR_KEYWORD, it.VAR_POSITIONAL)]

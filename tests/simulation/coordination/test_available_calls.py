@@ -47,7 +47,7 @@ LOCAL = {
 FOR_OPERATORS = {
     *(f"Database.{verb}_region" for verb in ("add", "evict", "init", "remove")),
     *("Database.change_members", "Transactions.move_table", "Transactions.convert_grants"),
-    *("Database.configure_log", "Database.load_report", "Database.repair"),
+    *("Database.configure_log", "Database.load_report", "Database.node_status", "Database.repair"),
     *("Security.read_audit", "Security.verify_audit", "Transactions.maintain"),
 }
 """They change the members or the data's layout, need particular nodes, or never return."""

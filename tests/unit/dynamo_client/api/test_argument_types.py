@@ -125,6 +125,14 @@ async def test_the_arguments_of_a_database(cluster: LocalCluster) -> None:
         assert await find_compiler_errors(methods, usual) == []
 
 
+async def test_the_status_of_one_node_needs_a_member(cluster: LocalCluster) -> None:
+    async with connect(cluster.seeds) as db:
+        assert (await db.node_status("n1"))["node"] == "n1"
+        for node in ("absent", ["n1"]):
+            with pytest.raises(InvalidRequest):
+                await db.node_status(node)
+
+
 async def test_timeouts_may_be_floats(cluster: LocalCluster) -> None:
     async with connect(cluster.seeds, timeout_ms=7500.5, connect_timeout_ms=7500.5) as db:
         assert not (await db.table("cart").get("k")).found

@@ -1,14 +1,13 @@
 """A wait for handoff ends once a read of all owners would see every reachable write."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from timing.virtual_loop import passing, run_virtually
 
 from dynamo.ring.ring import Member
-from dynamo_client import Code, Failure, Unavailable
+from dynamo_client import Unavailable
 from dynamo_shop.store.handoff import HandoffWatch
 
 TIMEOUT_MS = 5000
@@ -35,13 +34,13 @@ class Cluster:
     def region_of(self, node: str) -> None:
         return None
 
-    async def ask(self, node: str, *kinds: int, timeout_ms: float) -> Any:
+    async def node_status(self, node: str, *, timeout_ms: float) -> dict[str, Any]:
         self.requests += 1
         if node in self.stopped:
-            raise Failure(Code.NOT_SERVING).error()
+            return {"state": "unreachable"}
         status = {"state": "serving", "hints": self.hints.get(node, {})}
         await passing(self.delays_s.get(node, 0.01))
-        return SimpleNamespace(status=status)
+        return status
 
 
 async def wait(cluster: Any) -> bool | None:
