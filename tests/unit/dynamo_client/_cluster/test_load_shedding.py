@@ -194,6 +194,19 @@ def test_a_blocked_loop_is_no_overload(running_ms: float) -> None:
 
 
 @pytest.mark.slow
+def test_one_block_of_a_distant_and_busy_loop_is_no_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server(latency_ms=200, capacity=4)
+        offering = asyncio.ensure_future(server.offer(0.5, 2000))
+        await passing(0.58)
+        asyncio.get_running_loop().pass_by(0.5)
+        await offering
+        return await server.finish()
+
+    assert list_outcomes(run_virtually(scenario())) == {"ok"}
+
+
+@pytest.mark.slow
 def test_one_long_block_of_the_loop_is_no_overload() -> None:
     async def scenario() -> list[Result]:
         server = Server(latency_ms=100, capacity=8)
@@ -445,3 +458,32 @@ def test_a_short_lull_does_not_end_an_overload() -> None:
         return await server.finish()
 
     assert max(each.took_ms for each in run_virtually(scenario()) if each.sent_ms > 2000) < 300
+
+
+@pytest.mark.slow
+def test_a_stall_in_an_overload_leaves_no_longer_queue() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        offering = asyncio.ensure_future(server.offer(2, 3000))
+        await passing(1.5)
+        server.free_ms += 300
+        await offering
+        return await server.finish()
+
+    assert max(each.took_ms for each in run_virtually(scenario()) if each.sent_ms > 2500) < 300
+
+
+@pytest.mark.slow
+def test_a_few_hurried_requests_do_not_prolong_an_overload() -> None:
+    async def scenario() -> list[Result]:
+        server = Server()
+        await server.offer(3, 600)
+        for _ in range(2000 * CAPACITY_PER_MS):
+            server.send(timeout_ms=5000)
+        for _ in range(100):
+            server.send(timeout_ms=200)
+            await passing(0.02)
+        return await server.finish()
+
+    results = run_virtually(scenario())
+    assert "OVERLOADED" not in list_outcomes([each for each in results if each.sent_ms > 1200])
