@@ -13,11 +13,7 @@ from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
 from dynamo.protocol import V_FORCE_VIEWS, V_TABLE_REWINDS
 from dynamo_client.backups.restoring.restore_control import fetch_topology
-from dynamo_client.cli.plan_streams import (
-    describe_endangered,
-    describe_endangered_by_outage,
-    name_endangered_by_outage,
-)
+from dynamo_client.cli.plan_streams import describe_endangered, describe_outage_risk
 from dynamo_client.database import Database
 
 
@@ -61,8 +57,7 @@ async def preview_force(
     spared = [table for table in topology.schema.effective_tables() if not effects.get(table.name)]
     target = plan.topology.rings.both[-1]
     notes += describe_endangered(topology.ring, target, spared)
-    by_outage = name_endangered_by_outage(topology, target, {*topology.members} - up)
-    notes += describe_endangered_by_outage([name for name in by_outage if not effects.get(name)])
+    notes += describe_outage_risk(topology, target, {*topology.members} - up)
     return ForcePreview(command, topology.epoch, losses, effects, notes)
 
 

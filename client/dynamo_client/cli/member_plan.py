@@ -23,9 +23,8 @@ from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
 from dynamo_client.cli.plan_streams import (
     describe_endangered,
-    describe_endangered_by_outage,
+    describe_outage_risk,
     name_endangered,
-    name_endangered_by_outage,
 )
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.database import Database
@@ -62,19 +61,17 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
             f"warning: {format_names(down)} cannot be reached, but must receive data; the change "
             "waits until you start, remove or replace them"
         )
-    blockers, by_outage = await _check_outage(db, plan, view)
+    blockers, stream_notes = await _check_outage(db, plan, view)
     blockers += describe_unstarted(joining, view)
     blockers += list_held_hints(db, Rings(ring, plan.target), nodes)
     notes += [f"warning: {line}" for line in blockers]
     rings, tables = (ring, plan.target), [*db.view().tables.values()]
-    endangered = name_endangered(*rings, tables)
-    by_outage = [name for name in by_outage if name not in endangered]
-    notes += describe_endangered(*rings, tables) + describe_endangered_by_outage(by_outage)
+    notes += describe_endangered(*rings, tables) + stream_notes
     space, lines = await describe_space(db, plan)
     losses = _predict_losses(db, plan, {**view.addresses, **joining})
     lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
     report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
-    report |= {"blockers": blockers, "endangered_streams": sorted(endangered + by_outage)}
+    report |= {"blockers": blockers, "endangered_streams": name_endangered(*rings, tables)}
     return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
 
 
@@ -93,15 +90,15 @@ def describe_unstarted(names: Iterable[str], view: MemberView) -> list[str]:
 async def _check_outage(
     db: Database, plan: ChangePlan, view: MemberView
 ) -> tuple[list[str], list[str]]:
-    """Return how the unreachable members block the change, and the streams that they endanger."""
+    """Return how the unreachable members block the change, and their risk to streams."""
     if not (view.down and plan.moves):
         return [], []
     try:
         topology = await fetch_topology(db)
     except DynamoError as error:
         return [f"{UNCHECKED}: {error}"], []
-    streams = name_endangered_by_outage(topology, plan.target, view.down)
-    return _find_missing_sources(topology, plan, view), streams
+    stream_notes = describe_outage_risk(topology, plan.target, view.down)
+    return _find_missing_sources(topology, plan, view), stream_notes
 
 
 def _find_missing_sources(topology: Topology, plan: ChangePlan, view: MemberView) -> list[str]:

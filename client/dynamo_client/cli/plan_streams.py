@@ -6,10 +6,11 @@ from dynamo.membership.reconfiguration.change import CONSUMER_PAUSE_MS
 from dynamo.membership.topology import Topology
 from dynamo.model.system_tables import is_internal
 from dynamo.model.table_config import TableConfig
-from dynamo.model.workers import count_nodes
 from dynamo.ring.history import list_endangered
 from dynamo.ring.joint import is_bulk_change, leaving
 from dynamo.ring.ring import Ring
+
+OUTAGE_NOTE = "change streams may end if a member has been down since before the last change ended"
 
 
 def name_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[str]:
@@ -28,23 +29,11 @@ def describe_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig])
     return [f"change streams of {', '.join(names)} may end, unless their consumers {condition}"]
 
 
-def name_endangered_by_outage(topology: Topology, target: Ring, down: Collection[str]) -> list[str]:
-    """Return the tables whose streams this change and the last one can end together.
+def describe_outage_risk(topology: Topology, target: Ring, down: Collection[str]) -> list[str]:
+    """Warn that this change and earlier ones can end streams together.
 
     While a member is down, a cursor cannot be drained. It then counts the members that have left
     over several changes, and is too old once they are N (dynamo.model.cursors).
     """
-    earlier = topology.history.removed if topology.history else ()
-    leavers = leaving(topology.ring, target)
-    if not (earlier and leavers and down):
-        return []
-    removed = count_nodes([*earlier, *leavers])
-    tables = topology.schema.effective_tables()
-    return sorted(at.name for at in tables if at.n <= removed and not is_internal(at.name))
-
-
-def describe_endangered_by_outage(names: Collection[str]) -> list[str]:
-    if not names:
-        return []
-    condition = "a member has been unreachable since before the previous change ended"
-    return [f"change streams of {', '.join(names)} may end if {condition}"]
+    has_changed = topology.history is not None and topology.history.since > 0
+    return [OUTAGE_NOTE] if down and has_changed and leaving(topology.ring, target) else []

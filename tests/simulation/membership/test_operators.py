@@ -51,8 +51,9 @@ def test_a_node_that_a_forced_change_has_removed_takes_a_dead_ones_place():
     OperatorScenario(615294).run()
 
 
-def test_a_plan_names_the_streams_that_two_changes_in_one_outage_end():
-    OperatorScenario(621324).run()
+@pytest.mark.parametrize("seed", [621324, 623559])
+def test_a_plan_warns_that_several_changes_in_one_outage_end_streams(seed):
+    OperatorScenario(seed).run()
 
 
 @pytest.mark.rotating(2)

@@ -22,6 +22,7 @@ from dynamo_client import Database, connect
 from dynamo_client.cli.cluster_report import fetch_cluster
 from dynamo_client.cli.member_change import commit, force
 from dynamo_client.cli.member_plan import show_plan
+from dynamo_client.cli.plan_streams import OUTAGE_NOTE
 from scenarios.operator_simulation.properties import NOT_REPAIRED, WRONG_REMEDY, Properties, require
 
 TIMEOUT_MS = 1000
@@ -77,6 +78,7 @@ class Operator:
                 if not isinstance(command, CancelChange):
                     plan = await show_plan(db, command)
                     self._properties.may_end.update(plan.json["endangered_streams"])
+                    self._properties.may_end_undrained |= OUTAGE_NOTE in plan.notes
                     self._properties.may_lose |= self._find_tables(plan.notes, "every copy")
                 result = await commit(db, *encode_command(command), None, False)
                 self._note(command.action, result.json["verdict"], result.json["text"])
@@ -92,6 +94,7 @@ class Operator:
                 properties.may_lose |= self._find_tables(lines, "lose")
                 properties.may_rewind |= self._find_tables(lines, "change streams end")
                 properties.may_end |= self._find_tables(lines, "change streams")
+                properties.may_end_undrained |= OUTAGE_NOTE in lines
                 result = await force(db, names, yes=True)
                 outcome = next(
                     (line for line in lines if line.startswith("the change ")), "no change"

@@ -46,6 +46,8 @@ class Properties:
         """The writes that a fault has once left on no reachable owner."""
         self.may_lose, self.may_rewind, self.may_end = set(), set(), set()
         """The tables that dry runs have named."""
+        self.may_end_undrained = False
+        """Whether a dry run has warned of an outage that spans several changes."""
         self.destroyed, self._emptied = 0, set()
         self._copied: dict[tuple[str, int], int] = {}
         """The epoch in which each member last finished copying a partition."""
@@ -101,7 +103,9 @@ class Properties:
         speaks only of its own change, not of a consumer that was stuck through two."""
         is_gone, history = self.destroyed >= self._tables[table].w, self._cluster.topology.history
         is_stuck = history is not None and decode_cursor(cursor).epoch < history.previous_since
-        is_expected = is_gone or is_stuck or table in self.may_end
+        is_undrained = history is not None and decode_cursor(cursor).whole < history.previous_since
+        is_announced = table in self.may_end or (is_undrained and self.may_end_undrained)
+        is_expected = is_gone or is_stuck or is_announced
         require(is_expected, UNANNOUNCED, f"the stream of {table} ended: {error}")
 
     def has_enough_survivors(self) -> bool:
