@@ -539,6 +539,7 @@ class Kernel:
         self._perform(self._handlers[type(message)](self._me, message, now), now)
 
     def _repair_corrupt(self, key: ItemKey, now_ms: float) -> None:
+        """Queue the repair of an item that is corrupt here, or whose replicas differ."""
         if is_register_key(key):
             self._scheduler.wake(self.components.strong).schedule_repair(
                 item_of_register(key), now_ms

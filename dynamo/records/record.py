@@ -1,8 +1,9 @@
 """An item's record: a dotted version vector set that also deduplicates operations.
 
-Invariant: `merge` is commutative, associative and idempotent. A value survives it if and only if
-each side either holds the value or has not seen its dot, so siblings never outnumber concurrent
-writes (Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4).
+Invariant: `merge` is commutative, associative and idempotent. A value survives it only if each side
+either holds the value or has not seen its dot, so siblings never outnumber concurrent writes
+(Preguiça et al., "Dotted Version Vectors", 2010; Dynamo paper, section 4.4). Such a value is still
+dropped if a later one wins by `lww`, or if another attempt of its write has been replaced.
 
 The store adds four things to the paper's record. Each has a join, which `merge` calls, and a test
 of whether the other side adds anything, which `supersedes` calls:
@@ -153,7 +154,7 @@ def merge(one: Record, other: Record, rule: ConflictRule, window: RetryWindow) -
     history = one.history.union(other.history)
     only_one, only_other, fuller = _compare_values(one.values, other.values)
     replaced = _select_covered(only_one, other) + _select_covered(only_other, one)
-    retired = _join_operations(one, other, replaced)
+    retired = _join_operations(one, other, replaced)  # by id, so that all attempts go together
     live = [value for value in (*one.values, *only_other) if value.operation not in retired]
     # Each addition to the paper has its own join.
     live = _join_payloads(live, fuller)
@@ -369,9 +370,11 @@ def apply_write(
     """Return the record after writing `value`; a payload of None deletes.
 
     Values covered by `seen` are replaced and others stay as siblings. Under `lww` only the latest
-    stays, which need not be the new one. An `expires_ms` of 0 means no expiry.
+    stays, which need not be the new one. An `expires_ms` of 0 means no expiry. Up to the counter
+    `forgotten_up_to`, the new dot does not cover the earlier dots that the record lacks.
     """
     known, floor, operations, values, marked, expiries = record
+    # Retire the values that the writer has seen, whether the context has their ids or their dots.
     (seen_history, _, seen_operations), retired = seen, dict(operations)
     for operation in seen_operations:
         retired[operation] = OVERWRITTEN
@@ -380,6 +383,7 @@ def apply_write(
             if seen_history is known or seen_history.covers(old.actor, old.counter):
                 retired[old.operation] = OVERWRITTEN
     kept = [old for old in values if old.operation not in retired]
+    # Add the new value. A delete adds none, except the tombstone whose stamp `lww` compares.
     if value.payload is not None or rule == "lww":
         kept.append(value)
         kept.sort()
@@ -389,6 +393,7 @@ def apply_write(
         kept = _keep_latest(kept, retired)
     elif marked:
         kept = _drop_replaced_attempts(kept, retired, rule)
+    # The version vector gains the writer's context and the new dot.
     if seen_history is not EMPTY and seen_history is not known:
         known = known.union(seen_history)
     history = known.with_dot(value.actor, value.counter, forgotten_up_to)

@@ -3,7 +3,9 @@
     the incoming record supersedes the local one  ->  stored as is, ReplicaStored
     otherwise                                     ->  the merge is stored, ReplicaMerged
 
-A write is acknowledged only when its log group is durable, in one message per group and
+`put` receives the writes of coordinators, hints and read repair, and `repair` those of
+anti-entropy. Both merge in `joined`. `put` stores the result with an `Ack`, which the kernel passes
+to `persisted` when the log group is durable. That method responds, in one message per group and
 coordinator. Size and sibling limits apply to clients, so a merge never fails on them.
 """
 
@@ -156,7 +158,7 @@ class Replica:
         except CorruptData as error:
             return [Disconnect(source, str(error))]
         whole = partition_of_key(key) in self._ready
-        if data is None:
+        if data is None:  # All of it was deleted and garbage-collected, so nothing is stored.
             return [send(source, replica_stored((id,), whole))]
         token = ack(source, id, None if identical else data, whole, now_ms)
         if late and data == self._store.get(key):

@@ -57,7 +57,7 @@ class ReadRepair(Exchanges):
             self._state.metrics.repairs_dropped += 1
             return
         self._waiting[key] = now_ms + self._state.timing.repair_delay_ms
-        if len(self._waiting) == 1:
+        if len(self._waiting) == 1:  # The queue's task ends whenever the queue becomes empty.
             self.start(self._work_off_queue(), now_ms)
 
     def queued(self) -> int:

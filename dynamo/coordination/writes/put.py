@@ -90,7 +90,9 @@ class PutCoordinator(Component):
             return self._reject(source, request, built, now_ms)
         put.built = built
         id = self._track(put, request)
+        # When the local copy is durable, the kernel passes `id` to `acknowledge`, as for a replica.
         state.store.put(key, built.data, id)
+        # A document may travel as a patch. A replica whose digest is `base` needs no merge.
         message = replica_put(id, key, built.patch or built.data, built.base)
         return [broadcast(tuple(others), message)] if others else []
 

@@ -1,7 +1,7 @@
 """Builds the record that the coordinator of a put stores and replicates.
 
 This file reads the stored record and chooses the kind of write. The paper's write is
-`building.plain.build_plain`.
+`building.plain.build_plain`. The `try_` functions are fast paths with the same results.
 """
 
 from collections.abc import Callable

@@ -136,7 +136,10 @@ def _find_fallbacks(state: CoordinatorState, put: PendingPut) -> Fallbacks | Non
 
 
 def _send_hints(state: CoordinatorState, put: PendingPut, fallbacks: Fallbacks) -> list[Decision]:
-    """Send a hint for each absent owner, provided that the local copy is durable."""
+    """Send a hint for each absent owner, provided that the local copy is durable.
+
+    A hint has the put's id, so `PutCoordinator.acknowledge` counts its response like an owner's.
+    """
     hints: list[Decision] = []
     if state.me in put.pending:
         return hints

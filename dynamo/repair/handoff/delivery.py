@@ -3,12 +3,12 @@
     keep          stores a coordinator's hint (`hints`)
     advance       starts a delivery when the hint's owner is linked
     _fill_window  sends the owner its hints in key order, as ordinary replica writes
-    acknowledged  deletes a hint, and sends the next
+    acknowledged  deletes a hint when the owner has responded, and sends the next
 
 Each owner has a send window, which grows while its acknowledgements are fast and halves when one is
-slow (AIMD). A returning node is therefore not overloaded. The governor's share scales the window to
-protect local clients. After a refusal or timeout, delivery pauses and restarts from the first
-remaining hint.
+slow (AIMD). A returning node is therefore not overloaded. The window also shrinks while background
+work delays this node's own clients (`dynamo.pacing`). After a refusal or timeout, delivery pauses
+and restarts from the first remaining hint.
 
 Invariant: a hint is deleted only after the owner's durable acknowledgement. Delivery is a merge, so
 repeating it after a crash is harmless.
@@ -39,8 +39,8 @@ FAST_ACK_MS = 50.0
 ACK_TIMEOUT_MS = 5000.0
 PAUSE_MS = 1000.0
 """Pause after a refusal or timeout. A full owner needs time for a checkpoint."""
-NEXT_PASS_MS = 200.0
-"""Pause between passes. Another pass picks up hints stored behind the cursor."""
+NEXT_SCAN_MS = 200.0
+"""Pause between scans of an owner's hints. The next one finds those stored behind the cursor."""
 
 READDRESS_MS = 5.0
 """Pause between pages when readdressing hints after a ring change. Raising it delays delivery;
@@ -170,14 +170,14 @@ class HintDelivery(PacedComponent):
         return effects
 
     def _fill_window(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> list[Effect]:
-        """Send hints until the window is full or the pass ends."""
+        """Send hints until the window is full or the scan ends."""
         effects: list[Effect] = []
         share = self.job.governor.find_share(self.pace)
         while now_ms >= delivery.resume_ms and delivery.may_send(share):
             hint = self._next_hint(owner, delivery)
             if hint is None:
                 if not delivery.in_flight:
-                    self._end_pass(owner, delivery, now_ms)
+                    self._end_scan(owner, delivery, now_ms)
                 break
             effects.append(self._send(_SentHint(hint, owner, [], now_ms), delivery))
         return effects
@@ -202,14 +202,14 @@ class HintDelivery(PacedComponent):
         delivery.bytes += len(hint.record)
         return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b""))
 
-    def _end_pass(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
+    def _end_scan(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
         """End the delivery, or restart it if hints were stored or changed behind its cursor."""
         if owner in self._hints.kept() and not self._hints.page(owner, ItemKey(b"")):
             self._hints.drop_corrupt(owner)
         if owner in self._hints.kept():
             delivery.restart()
             self._oldest_ms[owner] = delivery.began_ms
-            delivery.resume_ms = delivery.began_ms = now_ms + NEXT_PASS_MS
+            delivery.resume_ms = delivery.began_ms = now_ms + NEXT_SCAN_MS
         else:
             self._note_waiting(now_ms)
             del self._deliveries[owner]
@@ -321,7 +321,7 @@ class HintDelivery(PacedComponent):
         """Begin a delivery soon if the owner of a hint that was just stored is linked."""
         self._note_waiting(now_ms)
         if owner in self._up and owner in self._hints.kept() and owner not in self._deliveries:
-            self._deliveries[owner] = _Delivery(now_ms + NEXT_PASS_MS)
+            self._deliveries[owner] = _Delivery(now_ms + NEXT_SCAN_MS)
 
     def _find_delivery(self, node: NodeId, id: int) -> _Delivery | None:
         """Return the delivery that awaits this response."""

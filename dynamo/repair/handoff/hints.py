@@ -141,7 +141,7 @@ class HintStore:
             self._handovers[owner] = True
 
     def keep(self, source: Source, message: HintPut, now_ms: float) -> list[Effect]:
-        """Store a coordinator's hint, to be acknowledged when it is durable."""
+        """Store a coordinator's hint. `Replica.persisted` acknowledges it when it is durable."""
         kind, id, key, record, base, owner = message
         if not has_valid_digest(record):
             return [Disconnect(source, "record digest mismatch")]

@@ -5,5 +5,6 @@ within a region, between regions, and for strong tables.
 
     service     schedules passes; `records` and `registers` add the schedules of each kind of table
     puller      the pass itself; `local` adapts it to a peer in the same region
+    tasks       runs the generators of one pass, and resumes each when its response arrives
     responder   answers the puller's requests
 """

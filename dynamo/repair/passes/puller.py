@@ -115,6 +115,7 @@ class PassHost(Protocol):
     pulling: set[TreeName]
     """The trees that any pass of this node is pulling."""
     absorb: Callable[[ItemKey, bytes], bool]
+    """Merges a pulled record, and returns whether it was new. For records: `Replica.repair`."""
     job: Job
 
     def wall_ms(self) -> int: ...
@@ -149,7 +150,9 @@ class Puller:
     def __init__(self, host: PassHost, peer: NodeId, began_ms: float, in_flight_ms: float) -> None:
         """`in_flight_ms` is how long a write may take from the peer to this node."""
         self._host, self.peer, self.began_ms = host, peer, began_ms
-        self._state, self._in_flight = host.state, Pause(in_flight_ms)
+        self._state = host.state
+        self._in_flight = Pause(in_flight_ms)
+        """A task yields this to let the writes in flight arrive."""
         self._trees, self._stable = host.state.trees, host.state.stable_vectors
         self.tasks: list[Steps[None]] = []
         """Tasks that have not started, as a stack."""
@@ -282,6 +285,7 @@ class Puller:
         return tree is not None and (len(leaves) <= FEW_LEAVES or tree.is_dense())
 
     def _list_lacking(self, unequal: dict[Node, bytes]) -> Steps[list[Node]]:
+        """Return the children of these nodes that differ, and are not empty at the peer."""
         lacking: list[Node] = []
         for count, ((name, node), children) in enumerate(unequal.items(), 1):
             if count % SLICE_NODES == 0:
@@ -340,6 +344,7 @@ class Puller:
         return (yield from self.ask(self.peer, request, PassDiffers))
 
     def _check_losses(self, name: TreeName, losses: Losses) -> None:
+        """Fail a tree if the peer cannot serve it, or has lost a record of it during the pass."""
         if losses.get(name[0], 0) != self._losses[name][1] or losses.get(name[0]) == UNAVAILABLE:
             self.failed.add(name)
 
@@ -534,6 +539,7 @@ class Puller:
         return self.ask(self.peer, request, PulledItems)
 
     def _absorb(self, name: TreeName, rows: Sequence[tuple[ItemKey, bytes]]) -> Steps[None]:
+        """Merge the peer's records into the local ones. This is the step that repairs."""
         while self._trees.refusal() == MEMORY_FULL:
             yield Pause(WAIT_MS)
         host, fresh = self._host, []
@@ -543,7 +549,7 @@ class Puller:
             if not self._trees.covers(name, key):  # its table was just dropped
                 continue
             try:
-                if self._trees.refusal() == DISK_FULL:
+                if self._trees.refusal() == DISK_FULL:  # Fail the tree if the record has no room.
                     self._needs(name, key, decode_record(record))
                 if host.absorb(key, record):
                     fresh.append((key, record))

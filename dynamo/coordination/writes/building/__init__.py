@@ -15,5 +15,6 @@ They are made of these steps:
     ttl              a put's TTL, and how much of it has passed
     limits           the limits on a record's siblings, entries and bytes
 
-No step stores or sends a record. A step refuses the put by raising `WriteRefused`.
+No step stores or sends a record. A step refuses the put by raising `WriteRefused`,
+`InvalidContext` or `CorruptData`, which `build_record` returns as a failure.
 """

@@ -14,7 +14,7 @@ from dynamo.model.types import ItemKey, NodeId
 from dynamo.repair.handoff.delivery import (
     ACK_TIMEOUT_MS,
     FAST_ACK_MS,
-    NEXT_PASS_MS,
+    NEXT_SCAN_MS,
     PAUSE_MS,
     WINDOW_BYTES_MAX,
     WINDOW_MAX,
@@ -206,8 +206,8 @@ def test_hint_for_a_linked_owner_is_delivered_soon() -> None:
     world.connect(N1)
     hint = HintPut(HINT_PUT, 4, key_of(b"a"), record_of("a1", 1), b"", N1)
     assert world.handoff.keep(N2, hint, NOW) == []
-    assert world.handoff.deadline() == NOW.monotonic_ms + NEXT_PASS_MS
-    assert world.advance(NEXT_PASS_MS) == 1
+    assert world.handoff.deadline() == NOW.monotonic_ms + NEXT_SCAN_MS
+    assert world.advance(NEXT_SCAN_MS) == 1
 
 
 def test_hint_changed_in_flight_is_sent_again() -> None:
@@ -217,7 +217,7 @@ def test_hint_changed_in_flight_is_sent_again() -> None:
     world.acknowledge()
     world.acknowledge()
     assert world.left == 1, "more was merged into it while it was under way"
-    assert world.advance(NEXT_PASS_MS) == 1
+    assert world.advance(NEXT_SCAN_MS) == 1
     world.acknowledge()
     assert world.left == 0
 
@@ -285,7 +285,7 @@ def test_a_hint_is_kept_for_a_co_owner_that_does_not_store_it(fault: str) -> Non
     assert hint_counts(world) == {N2: 1}
     assert (world.handoff.deadline() is None) == (fault == "lost link")
     world.connect(N2)
-    world.advance(NEXT_PASS_MS)
+    world.advance(NEXT_SCAN_MS)
     world.acknowledge(N2)
     assert (world.left, world.sent) == (0, [])
 
