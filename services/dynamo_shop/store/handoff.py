@@ -3,8 +3,8 @@
 A write during an outage may be acknowledged by fallback nodes alone, and reads pass those over as
 soon as the owners are back. A node deletes a hint only after its owner has stored it.
 
-One failure domain may be missing, because the shop promises to survive its loss. More than that
-could hold all W copies of a write.
+One failure domain may be missing or far behind, because the shop promises to survive its loss and
+its return. More than that could hold, or be owed, all W copies of a write.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ NODE_WAIT_MS = 250
 """How long the last failure domain may take to respond. Raising it slows every wait while a node is
 silent; lowering it counts more slow nodes as missing."""
 HINTS_WAIT_MS = 2000
-"""How long to wait for pending hints. Raising it ties up more requests behind a long backlog;
+"""How long to wait for pending hints. Raising it delays requests behind a long backlog;
 lowering it refuses more of them just after an outage."""
 POLL_MS = 50
 _DOMAINS_MIN = 3
@@ -41,7 +41,7 @@ class HandoffWatch:
     async def wait(self, timeout_ms: float) -> bool:
         """Wait until no serving node is owed a hint. Return whether every node is serving.
 
-        Raises Unavailable if that takes too long, or several failure domains are missing.
+        Raises Unavailable if several failure domains are missing, or stay behind.
         """
         patience = Deadline(HINTS_WAIT_MS)
         domains = self._assign_domains()
@@ -53,10 +53,11 @@ class HandoffWatch:
                     if _count_missing(domains, serving) > 1:
                         missing = ", ".join(sorted(domains.keys() - serving))
                         raise _build_error(f"the nodes {missing} are not serving")
-                    if all(serving.isdisjoint(each["hints"]) for each in statuses.values()):
+                    current = serving.difference(*(each["hints"] for each in statuses.values()))
+                    if current == serving or patience.is_over():
+                        if _count_missing(domains, current) > 1:
+                            raise _build_error("the writes of an outage are still being delivered")
                         return serving >= domains.keys()
-                    if patience.is_over():
-                        raise _build_error("writes from an outage have not reached their owners")
                     await asyncio.sleep(POLL_MS / 1000)
         raise _build_error(f"too few nodes responded within {timeout_ms:.0f} ms")
 

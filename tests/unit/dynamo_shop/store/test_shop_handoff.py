@@ -83,7 +83,7 @@ def test_slow_nodes_are_awaited() -> None:
 def test_pending_hints_are_awaited_for_a_while() -> None:
     async def run() -> None:
         cluster = Cluster("aaaaa")
-        cluster.hints["n4"] = {"n0": 1}
+        cluster.hints["n4"] = {"n0": 1, "n1": 1}
         assert await wait(cluster) is None
         waiting = asyncio.create_task(wait(cluster))
         await passing(1)
@@ -92,6 +92,14 @@ def test_pending_hints_are_awaited_for_a_while() -> None:
         assert await waiting
 
     run_virtually(run())
+
+
+@pytest.mark.parametrize(("stopped", "expected"), [(set(), True), ({"n1"}, None)])
+def test_a_long_backlog_counts_as_a_missing_node(stopped: set[str], expected: bool | None) -> None:
+    cluster = Cluster("aaaaa")
+    cluster.hints["n4"] = {"n0": 100_000}
+    cluster.stopped = stopped
+    assert run_virtually(wait(cluster)) is expected
 
 
 def test_concurrent_waits_share_only_a_poll_that_began_after_them() -> None:
