@@ -76,9 +76,10 @@ after a partition; lowering it: smaller records when clients retry often."""
 RETRIED_MS: Final = 3_600_000
 """How long retried ids are kept, measured against the item's newest operation."""
 CONTENDED_FACTOR: Final = 4
-RECENT_MS: Final = 100
+RECENT_MS: Final = 300
 """An item keeps so many times more ids while they are this recent, because their callers may still
-be waiting. Raising them enlarges a busy item; lowering them leaves more outcomes unknown."""
+be waiting: a failover can take 250 ms. Raising them enlarges a busy item; lowering them leaves more
+outcomes unknown."""
 RETRIED_FACTOR: Final = 16
 WIDENED_MS: Final = 1000
 """For this long after a retry's first attempt, an item keeps so many times more ids. Raising them

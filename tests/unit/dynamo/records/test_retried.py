@@ -35,11 +35,12 @@ from dynamo.records.record import (
     siblings,
     supersedes,
 )
+from dynamo_client._cluster.calls import FAILOVER_TIMEOUT_MS_MIN
 
 N1, N2 = Actor("n1/a"), Actor("n2/a")
 WINDOW = RetryWindow(operations_max=8, retry_window_ms=1000)
 MS = 1 << 16
-LATER = range(WIDENED_MS + 6, WIDENED_MS + 406, 20)
+LATER = range(WIDENED_MS + 6, WIDENED_MS + 1006, 50)
 """Writes after which only its mark keeps the id of a retry at 5 ms."""
 
 
@@ -109,11 +110,15 @@ def test_a_retry_widens_the_window_for_a_moment() -> None:
 @pytest.mark.parametrize(("rule", "factor"), [("siblings", CONTENDED_FACTOR), ("lww", 1)])
 def test_a_burst_keeps_more_ids_while_they_are_recent(rule: ConflictRule, factor: int) -> None:
     record, kept_max = EMPTY_RECORD, factor * WINDOW.operations_max
-    for counter, ms in enumerate([*range(1, 90), 200, 201], 1):
+    for counter, ms in enumerate([*range(1, 90), RECENT_MS + 100, RECENT_MS + 101], 1):
         record = apply_write(record, reader_context(record), value(N2, counter, ms), rule, WINDOW)
         if kept_max < ms < 90:
             assert kept_max - PRUNE_EVERY < len(record.operations) <= kept_max
     assert len(record.operations) == WINDOW.operations_max
+
+
+def test_an_id_stays_recent_until_its_write_has_failed_over() -> None:
+    assert RECENT_MS > FAILOVER_TIMEOUT_MS_MIN
 
 
 def test_retried_ids_are_bounded() -> None:
