@@ -15,7 +15,7 @@ from dynamo.coordination.writes.non_owner import is_old
 from dynamo.errors import Code, Failure
 from dynamo.messages.events import Source
 from dynamo.messages.kv import Put
-from dynamo.model.types import NodeId, PartitionId
+from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import OPERATION_BYTES
 
@@ -36,13 +36,18 @@ def find_fence_holders(
     established = state.ring.preference_list(partition, table.established)
     if state.me in established and partition in ready:
         return ()
-    skew_ms = state.timing.skew_ms_max
-    started_ms = state.peers.clocks.correct_start_ms(state.identity.started_ms)
-    predates_start = is_old(request.operation, started_ms + 2 * skew_ms)
     age_is_unknown = is_keyed(request.operation)  # each attempt has a new stamp
-    if age_is_unknown or predates_start or state.fenced.may_cover(key, request.operation, skew_ms):
+    if age_is_unknown or may_be_fenced(state, key, request.operation):
         return tuple(node for node in established if node != state.me)
     return ()
+
+
+def may_be_fenced(state: CoordinatorState, key: ItemKey, operation: OperationId) -> bool:
+    """Return whether a lookup may have reported the write as not applied."""
+    skew_ms = state.timing.skew_ms_max
+    started_ms = state.peers.clocks.correct_start_ms(state.identity.started_ms)
+    predates_start = is_old(operation, started_ms + 2 * skew_ms)
+    return predates_start or state.fenced.may_cover(key, operation, skew_ms)
 
 
 def build_fence_rejection(

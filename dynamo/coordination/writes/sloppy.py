@@ -14,6 +14,7 @@ from dynamo.coordination.state import CoordinatorState
 from dynamo.coordination.writes.building.crdt import STALE_FOR_REMOVAL
 from dynamo.coordination.writes.building.write import BuiltRecord
 from dynamo.coordination.writes.fallbacks import Fallbacks
+from dynamo.coordination.writes.fence_guard import may_be_fenced
 from dynamo.coordination.writes.non_owner import HintStore, assign_non_owner_slots, is_old
 from dynamo.coordination.writes.pending_put import PendingPut
 from dynamo.coordination.writes.record_builder import build_record
@@ -69,8 +70,7 @@ def build_as_fallback(
     no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
     if any(me in at and count_nodes(at) >= put.needed for at in state.rings.outsiders):
         return no_owner  # Every copy could be on a node that the end of the change removes.
-    state.fenced.begin(wall_ms)
-    if state.fenced.may_cover(key, request.operation, skew_ms):
+    if may_be_fenced(state, key, request.operation):
         return no_owner
     if is_old(request.operation, wall_ms - state.timing.tombstone_age_ms + skew_ms):
         message = "the operation is too old to deduplicate here; retry when an owner is up"

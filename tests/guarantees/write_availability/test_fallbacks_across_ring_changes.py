@@ -115,3 +115,16 @@ def _may_deny(
 
 def _dropped(cluster: MembershipCluster, node: NodeId) -> int:
     return cluster.cores[node].kernel.state.metrics.unowned_records_dropped
+
+
+def test_a_node_that_starts_alone_refuses_ownerless_writes_only_at_first() -> None:
+    """An earlier run may have fenced a write from about the time of the start."""
+    for waited_ms, expected in (0, FAILED), (2000, PUT_RESPONSE):
+        world = NonOwnerCluster()
+        for node in [*world.cluster.cores]:
+            world.cluster.stop(node)
+        world.cluster.start(N1)
+        identity = world.cluster.cores[N1].kernel.state.identity
+        identity.started_ms = WALL_MS + int(world.cluster.now_ms)
+        world.cluster.pass_ms(waited_ms)
+        assert world.put(N1, b"first", w=1) == expected
