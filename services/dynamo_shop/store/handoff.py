@@ -8,9 +8,10 @@ its return. More than that could hold, or be owed, all W copies of a write.
 """
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from operator import attrgetter
+from functools import partial
 from typing import Any
 
 from dynamo_client import Code, Database, Failure, InvalidRequest, QuorumNotReached, Unavailable
@@ -20,35 +21,52 @@ NODE_WAIT_MS = 250
 """How long the last failure domain may take to respond. Raising it slows every wait while a node is
 silent; lowering it counts more slow nodes as missing."""
 HINTS_WAIT_MS = 2000
-"""How long to wait for pending hints. Raising it delays requests behind a long backlog;
-lowering it refuses more of them just after an outage."""
+"""How long to wait for pending hints, within half of the timeout. Raising it delays requests behind
+a long backlog; lowering it refuses more of them just after an outage."""
 POLL_MS = 50
 _DOMAINS_MIN = 3
 """With fewer zones or hosts than this, one of them holds a quorum, so it is no failure domain."""
-_DOMAIN_KINDS = (attrgetter("zone"), attrgetter("host"), attrgetter("node"))
 
-Statuses = Mapping[str, Mapping[str, Any]]
+Status = Mapping[str, Any]
+Statuses = Mapping[str, Status]
+
+
+class _SharedStatus:
+    """Lets concurrent polls share their requests to one node. A silent node delays no other."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+        self._requests_started = 0
+        self._latest_request = 0
+        self._latest: Status = {}
+
+    async def fetch(self, request: Callable[[], Awaitable[Status]]) -> Status:
+        """Return the result of a request that began after this call."""
+        earlier = self._requests_started
+        async with self._turn:
+            if self._latest_request <= earlier:
+                self._requests_started += 1
+                self._latest = await request()
+                self._latest_request = self._requests_started
+            return self._latest
 
 
 class HandoffWatch:
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._turn = asyncio.Lock()
-        self._polls_started = 0
-        self._latest_poll = 0
-        self._latest: Statuses = {}
+        self._shared: defaultdict[str, _SharedStatus] = defaultdict(_SharedStatus)
 
     async def wait(self, timeout_ms: float) -> bool:
         """Wait until no serving node is owed a hint. Return whether every node is serving.
 
         Raises Unavailable if several failure domains are missing, or stay behind.
         """
-        patience = Deadline(HINTS_WAIT_MS)
+        patience = Deadline(min(HINTS_WAIT_MS, timeout_ms / 2))
         domains = self._assign_domains()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000):
                 while True:
-                    statuses = await self._share_poll(domains, timeout_ms)
+                    statuses = await self._poll(domains, timeout_ms)
                     serving = {at for at, each in statuses.items() if each["state"] == "serving"}
                     if _count_missing(domains, serving) > 1:
                         missing = ", ".join(sorted(domains.keys() - serving))
@@ -62,7 +80,7 @@ class HandoffWatch:
         raise _build_error(f"too few nodes responded within {timeout_ms:.0f} ms")
 
     def _assign_domains(self) -> dict[str, str]:
-        """Return the zone, host or name of each node in this region."""
+        """Return the zone, host or node of each member in this region."""
         region = self._database.region
         members = [
             member
@@ -70,28 +88,21 @@ class HandoffWatch:
             for member in ring.members
             if getattr(ring.region_of(member.node), "name", None) == region
         ]
-        for get_domain in _DOMAIN_KINDS:
-            domains: dict[str, str] = {member.node: get_domain(member) for member in members}
+        zones: dict[str, str] = {member.node: member.zone for member in members}
+        hosts: dict[str, str] = {member.node: member.host for member in members}
+        for domains in (zones, hosts):
             if len({*domains.values()}) >= _DOMAINS_MIN:
-                break
-        return domains
-
-    async def _share_poll(self, domains: Mapping[str, str], timeout_ms: float) -> Statuses:
-        """Return the result of a poll that began after this call. Concurrent calls share one."""
-        earlier = self._polls_started
-        async with self._turn:
-            if self._latest_poll <= earlier:
-                self._polls_started += 1
-                self._latest = await self._poll(domains, timeout_ms)
-                self._latest_poll = self._polls_started
-            return self._latest
+                return domains
+        # The workers of `n1` are named `n1`, `n1+1` and so on.
+        return {member.node: member.node.partition("+")[0] for member in members}
 
     async def _poll(self, domains: Mapping[str, str], timeout_ms: float) -> Statuses:
-        statuses: dict[str, Mapping[str, Any]] = {}
+        statuses: dict[str, Status] = {}
 
         async def ask(node: str) -> None:
             with suppress(InvalidRequest):  # it has just left the cluster
-                status = await self._database.node_status(node, timeout_ms=timeout_ms)
+                request = partial(self._database.node_status, node, timeout_ms=timeout_ms)
+                status = await self._shared[node].fetch(request)
                 if status["state"] != "unreachable":
                     statuses[node] = status
 

@@ -7,10 +7,13 @@ import pytest
 from timing.virtual_loop import passing, run_virtually
 
 from dynamo.ring.ring import Member
+from dynamo.ring.workers import split_node
 from dynamo_client import Unavailable
 from dynamo_shop.store.handoff import HandoffWatch
 
 TIMEOUT_MS = 5000
+SHORT_TIMEOUT_MS = 350
+"""What is left for the wait if the caller of a purchase sets no deadline."""
 
 
 class Cluster:
@@ -43,10 +46,10 @@ class Cluster:
         return status
 
 
-async def wait(cluster: Any) -> bool | None:
+async def wait(cluster: Any, timeout_ms: float = TIMEOUT_MS) -> bool | None:
     """Return None for a refusal."""
     try:
-        return await HandoffWatch(cluster).wait(TIMEOUT_MS)
+        return await HandoffWatch(cluster).wait(timeout_ms)
     except Unavailable:
         return None
 
@@ -74,6 +77,26 @@ def test_one_failure_domain_may_be_missing(
     assert run_virtually(wait(cluster)) is expected
 
 
+def test_the_workers_of_a_node_fail_together() -> None:
+    cluster = Cluster("aaa")
+    cluster.members = [worker for node in cluster.members for worker in split_node(node, 2)]
+    cluster.stopped = {"n0", "n0+1"}
+    assert run_virtually(wait(cluster)) is False
+
+
+def test_a_silent_node_delays_concurrent_waits_only_once() -> None:
+    async def run() -> None:
+        cluster: Any = Cluster("aaa")
+        cluster.delays_s["n0"] = 60
+        watch = HandoffWatch(cluster)
+        first = asyncio.create_task(watch.wait(SHORT_TIMEOUT_MS))
+        await passing(0.03)
+        assert not await watch.wait(SHORT_TIMEOUT_MS)
+        assert not await first
+
+    run_virtually(run())
+
+
 def test_slow_nodes_are_awaited() -> None:
     cluster = Cluster("aaa")
     cluster.delays_s = {"n0": 1, "n1": 2, "n2": 3}
@@ -94,12 +117,15 @@ def test_pending_hints_are_awaited_for_a_while() -> None:
     run_virtually(run())
 
 
+@pytest.mark.parametrize("timeout_ms", [SHORT_TIMEOUT_MS, TIMEOUT_MS])
 @pytest.mark.parametrize(("stopped", "expected"), [(set(), True), ({"n1"}, None)])
-def test_a_long_backlog_counts_as_a_missing_node(stopped: set[str], expected: bool | None) -> None:
+def test_a_long_backlog_counts_as_a_missing_node(
+    stopped: set[str], expected: bool | None, timeout_ms: float
+) -> None:
     cluster = Cluster("aaaaa")
     cluster.hints["n4"] = {"n0": 100_000}
     cluster.stopped = stopped
-    assert run_virtually(wait(cluster)) is expected
+    assert run_virtually(wait(cluster, timeout_ms)) is expected
 
 
 def test_concurrent_waits_share_only_a_poll_that_began_after_them() -> None:
