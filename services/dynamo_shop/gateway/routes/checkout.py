@@ -105,9 +105,10 @@ async def _send_order(
             user, cards = await reading
         else:
             (user, cards), _ = await await_both(reading, visit.merge_carts())
-            request.guest_cart_id = visit.other_cart_id
-            if not (request.HasField("expected_total") or request.challenge_answer):
-                await require_shown_lines(visit)
+            if not request.HasField("expected_total"):
+                request.guest_cart_id = visit.other_cart_id
+                if not request.challenge_answer:
+                    await require_shown_lines(visit)
     else:
         cards = await describing
     assert user is not None
