@@ -530,7 +530,9 @@ class Database:
     def node_status(self, node: str, *, timeout_ms: float | None = None) -> dict[str, Any]:
         """Return the state of one member, as in `status`, without waiting for the others.
 
+        `node`: the name of a node, or of one of its workers.
         `timeout_ms`: how long to wait for it; by default the connection's timeout.
+
         Raises InvalidRequest if `node` is not a member.
         """
         return self._connector.wait(lambda: self._database.node_status(node, timeout_ms=timeout_ms))
