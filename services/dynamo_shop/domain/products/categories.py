@@ -44,7 +44,7 @@ def split_categories(text: str) -> list[str]:
         _split(_NAME, each) for each in _CONDITION.findall(unicodedata.normalize("NFKC", text))
     )
     entries = [_PATH + " > ".join(each) for each in paths if len(each) > 1]
-    with_paths = [*dict.fromkeys([*names, *entries])]
+    with_paths = _drop_repeats([*names, *entries])
     is_needed = len(with_paths) > len(names) + 1 and list_separate_pairs(
         {*map(fold_category, with_paths)}
     )
@@ -97,11 +97,17 @@ def _is_path(entry: str) -> bool:
 
 
 def _split(pattern: re.Pattern[str], text: str) -> list[str]:
-    names: dict[str, str] = {}
-    for escaped in pattern.findall(unicodedata.normalize("NFKC", text)):
-        if name := " ".join(re.sub(r"\\([\\,>|;])", r"\1", escaped).split()):
-            names.setdefault(fold_category(name), name)
-    return list(names.values())
+    escaped = pattern.findall(unicodedata.normalize("NFKC", text))
+    names = (" ".join(re.sub(r"\\([\\,>|;])", r"\1", each).split()) for each in escaped)
+    return _drop_repeats(filter(None, names))
+
+
+def _drop_repeats(names: Iterable[str]) -> list[str]:
+    """Keep the first spelling of each name."""
+    spellings: dict[str, str] = {}
+    for name in names:
+        spellings.setdefault(fold_category(name), name)
+    return list(spellings.values())
 
 
 def join_categories(names: Iterable[str]) -> str:

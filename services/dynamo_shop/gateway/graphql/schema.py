@@ -6,6 +6,7 @@ from typing import Any, TypeAlias
 import strawberry
 
 from dynamo_shop.domain.json_messages import format_amount, to_json
+from dynamo_shop.domain.products.categories import drop_paths
 from dynamo_shop.gateway.graphql.loaders import Loaders
 from dynamo_shop.gateway.routes.cart import GET_CART
 from dynamo_shop.gateway.routes.catalog import LIST_FEATURED, list_group
@@ -82,8 +83,11 @@ class Product:
     description: str
     picture: str
     brand: str
-    categories: list[str]
     price: Money
+
+    @_resolver(list[str])
+    def categories(self: Any) -> list[str]:
+        return drop_paths(self.categories)
 
     @_resolver(Rating | None)
     async def rating(self, info: Info) -> Any:

@@ -10,6 +10,7 @@ from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import as_message, from_message, total
 from dynamo_shop.domain.places import find_country
+from dynamo_shop.domain.products.categories import drop_paths
 
 
 def to_native_id(user_id: str) -> str:
@@ -38,7 +39,7 @@ def to_demo_product(native: catalog_pb2.Product) -> demo.Product:
         description=native.description,
         picture=native.picture,
         price_usd=to_demo_money(native.price),
-        categories=native.categories,
+        categories=drop_paths(native.categories),
     )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable
 
 from dynamo_protos.shop import clickstream_pb2
 from dynamo_shop.domain.orders import is_cancelled
+from dynamo_shop.domain.products.categories import drop_paths
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.purchases import Purchase
 from dynamo_shop.services.catalog.merging import resolve_product
@@ -71,6 +72,6 @@ async def read_product_texts(tables: Tables) -> dict[str, str]:
     async for entry in tables.table(PRODUCTS.name).scan(timeout_ms=TIMEOUT_MS):
         stored = resolve_product(entry.values)
         if stored and not (each := to_proto(stored)).removed and not is_offer(each.product_id):
-            parts = each.name, each.description, each.brand, *each.categories
+            parts = each.name, each.description, each.brand, *drop_paths(each.categories)
             texts[each.product_id] = " ".join([*parts, *sorted(each.attributes.values())])
     return texts

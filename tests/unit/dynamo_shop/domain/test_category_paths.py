@@ -16,6 +16,8 @@ from dynamo_shop.domain.products.categories import (
     meets_condition,
     split_categories,
 )
+from dynamo_shop.services.hipstershop.translated import to_demo_product
+from dynamo_shop.tools.importer.cells import parse_categories
 from dynamo_shop.tools.importer.platforms import magento
 
 IS_MENS_SALE = {
@@ -63,6 +65,16 @@ def test_a_product_keeps_its_categories_through_an_editor(paths: list[list[str]]
     categories = split_categories(", ".join(map(" > ".join, paths)))
     assert split_categories(format_categories(categories)) == categories
     assert drop_paths(categories) == split_categories(", ".join(map(", ".join, paths)))
+
+
+def test_a_path_in_two_spellings_is_exported_once() -> None:
+    categories = parse_categories("Men > Watches, Women > Sale, men > watches")
+    assert format_categories(categories) == "men > watches, women > sale"
+
+
+def test_the_boutique_api_lists_no_path_as_a_category() -> None:
+    watch = product("watch", "Watch", categories=split_categories("Men > Watches, Women > Sale"))
+    assert to_demo_product(watch).categories == ["Men", "Watches", "Women", "Sale"]
 
 
 @pytest.mark.slow

@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 from graphql import build_client_schema, get_introspection_query
+from shop.catalog import product
 from shop.gateway import Client, Web, running_gateway
 
 from dynamo_protos.shop import review_pb2
+from dynamo_shop.domain.products.categories import split_categories
 from dynamo_shop.gateway.graphql import loaders
 
 pytestmark = pytest.mark.slow
@@ -60,6 +62,13 @@ async def test_one_query_spans_several_services(web: Web) -> None:
             "missing": None,
         }
     }
+
+
+async def test_a_product_lists_no_path_as_a_category(web: Web) -> None:
+    watch = product("watch", "Watch", categories=split_categories("Men > Watches, Women > Sale"))
+    await web.call("catalog.PutProduct", product=watch)
+    found = await ask(web.guest(), '{ product(productId: "watch") { categories } }')
+    assert found["data"]["product"]["categories"] == ["Men", "Watches", "Women", "Sale"]
 
 
 async def test_policies_apply_to_each_field(web: Web) -> None:
