@@ -105,6 +105,8 @@ class ClusterTime:
         self._node = ""
         self._own_ms = inf
         self._first_own_ms: float | None = None
+        self._first_ms = 0.0
+        """The monotonic time of the first event."""
         self._reference_ms = 0.0
         self._is_confirmed = False
         self.is_corrected = False
@@ -278,6 +280,10 @@ class ClusterTime:
             return started_ms
         return started_ms + max(int(self._offset_ms - self._first_own_ms), 0)
 
+    def measure_uptime_ms(self) -> int:
+        """Return the monotonic time from the first event to the latest."""
+        return 0 if self._first_own_ms is None else int(self._last_ms - self._first_ms)
+
     def measure_ahead_ms(self, node: NodeId) -> int:
         """Return how far a peer's system clock is ahead of the local one; 0 if unknown."""
         sample = self._samples.get(node)
@@ -341,6 +347,7 @@ class ClusterTime:
             return  # the local clock has not been read
         hold = self.hold
         if self._first_own_ms is None:
+            self._first_ms = now_ms
             self._first_own_ms = self._decided_own_ms = self._own_ms
             self._check_saved_hold(now_ms + self._own_ms)
             self._reference_ms = self._own_ms - self._held_ms

@@ -37,15 +37,20 @@ def find_fence_holders(
     if state.me in established and partition in ready:
         return ()
     age_is_unknown = is_keyed(request.operation)  # each attempt has a new stamp
-    if age_is_unknown or may_be_fenced(state, key, request.operation):
+    started_ms = state.peers.clocks.correct_start_ms(state.identity.started_ms)
+    if age_is_unknown or may_be_fenced(state, key, request.operation, started_ms):
         return tuple(node for node in established if node != state.me)
     return ()
 
 
-def may_be_fenced(state: CoordinatorState, key: ItemKey, operation: OperationId) -> bool:
-    """Return whether a lookup may have reported the write as not applied."""
+def may_be_fenced(
+    state: CoordinatorState, key: ItemKey, operation: OperationId, started_ms: int
+) -> bool:
+    """Return whether a lookup may have reported the write as not applied.
+
+    `started_ms` is the cluster time at which this process started.
+    """
     skew_ms = state.timing.skew_ms_max
-    started_ms = state.peers.clocks.correct_start_ms(state.identity.started_ms)
     predates_start = is_old(operation, started_ms + 2 * skew_ms)
     return predates_start or state.fenced.may_cover(key, operation, skew_ms)
 

@@ -124,7 +124,5 @@ def test_a_node_that_starts_alone_refuses_ownerless_writes_only_at_first() -> No
         for node in [*world.cluster.cores]:
             world.cluster.stop(node)
         world.cluster.start(N1)
-        identity = world.cluster.cores[N1].kernel.state.identity
-        identity.started_ms = WALL_MS + int(world.cluster.now_ms)
         world.cluster.pass_ms(waited_ms)
         assert world.put(N1, b"first", w=1) == expected

@@ -66,3 +66,22 @@ def test_every_table_kind_keeps_its_ttl_and_no_request_fails(error_ms: int) -> N
             assert await count_live(db) == [0] * 4
 
     Simulation(0, CALM).run(scenario)
+
+
+@pytest.mark.parametrize("error_ms", [600_000, -600_000])
+def test_a_node_that_started_with_a_wrong_clock_takes_ownerless_writes(error_ms: int) -> None:
+    async def scenario(simulation: Simulation, first: Database) -> None:
+        wrong, *others = simulation.cluster.members()
+        wrong.kill()
+        wrong.clock.offset_ms = error_ms
+        wrong.start()
+        await simulation.until(simulation.cluster.is_quiet)
+        async with first.clone() as db:
+            for machine in others:
+                machine.kill()
+            await simulation.passing(2000)
+            for number in range(12):
+                await db.table("cart").put(f"key {number}", 1, w=1)
+        assert wrong.process.core.kernel.state.metrics.fallback_coordinations
+
+    Simulation(0, CALM._replace(nodes=5)).run(scenario)
