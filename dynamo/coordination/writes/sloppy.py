@@ -70,6 +70,8 @@ def build_as_fallback(
     no_owner = Failure(Code.NOT_SERVING, NO_OWNER, causes=causes)
     if any(me in at and count_nodes(at) >= put.needed for at in state.rings.outsiders):
         return no_owner  # Every copy could be on a node that the end of the change removes.
+    if request.retried:  # It may predate this run, and a lone node's clock may be behind.
+        state.fenced.begin(wall_ms)
     # The clock may have been ahead at the start, and then its reading would refuse new writes.
     started_ms = wall_ms - state.peers.clocks.measure_uptime_ms()
     if may_be_fenced(state, key, request.operation, started_ms):

@@ -126,3 +126,16 @@ def test_a_node_that_starts_alone_refuses_ownerless_writes_only_at_first() -> No
         world.cluster.start(N1)
         world.cluster.pass_ms(waited_ms)
         assert world.put(N1, b"first", w=1) == expected
+
+
+def test_a_lone_node_with_a_slow_clock_refuses_a_retry_from_before_its_start() -> None:
+    world = NonOwnerCluster()
+    cluster = world.cluster
+    operation = operation_id((WALL_MS + int(cluster.now_ms)) << 16, 1, 1)
+    for node in [*cluster.cores]:
+        cluster.stop(node)
+    cluster.wall_origin_ms -= 2000
+    cluster.start(N1)
+    cluster.pass_ms(2200)
+    put = Put(PUT, cluster.next_id(), 0, 0, CART, world.key, b"", None, b"late", operation, 1)
+    assert cluster.ask(N1, put._replace(retried=True)).code == Code.NOT_SERVING
