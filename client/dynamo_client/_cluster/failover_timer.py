@@ -15,7 +15,9 @@ Invariants:
 - A request does not leave a responding node for one that has meanwhile been about as slow.
 - A failover spends `Calls.failovers`. It may overdraw it to leave a node that is ejected, has
   long been silent, or still stalls after half of the request's time. An empty budget therefore
-  fails no request. It is never free, since overloaded nodes look like that.
+  fails no request. It is not free, since overloaded nodes look like that.
+- Even with an empty budget, a few single requests a second leave a stalled node. One retry makes a
+  busy item keep the ids of the writes that are still waiting (`is_after_retry`).
 
 See design/retries.md#failover.
 """
@@ -39,9 +41,11 @@ BYTE_ALLOWANCE_MS: Final = 1 / (32 << 10)
 Raising them lets a frozen node delay batches longer; lowering them repeats large ones in vain."""
 CHANGE_ALLOWANCE_MS: Final = 4.0
 """The same for each change of a document, which its coordinator compares with every entry."""
-ABANDON_AFTER_MS = 2000.0
-"""The timeout of a batch, which may be queued behind other clients' batches. Raising it lets a lost
-batch wait longer; lowering it discards work that a busy node is about to finish."""
+QUEUED_TIMEOUT_MS = 2000.0
+"""The timeout of a batch, or of a strong write behind many others. Raising it lets a lost request
+wait longer; lowering it repeats work that a busy node is about to finish."""
+STRONG_QUEUE_MIN: Final = 64
+"""With more of a client's requests at a node, a strong write may wait for several Paxos rounds."""
 
 
 class FailoverTerms(NamedTuple):
@@ -55,8 +59,8 @@ class FailoverTerms(NamedTuple):
     that sends such requests includes their size."""
     may_leave_early: bool = True
     """If not, the delay is the timeout; see `is_early_retry_safe`."""
-    abandons: bool = False
-    """Whether the attempt's response no longer counts after the failover."""
+    may_be_queued: bool = False
+    """Whether it may wait long at a healthy node, where a failover would waste work."""
     requests: int = 1
     """The number of callers' requests that a failover repeats."""
 
@@ -65,12 +69,12 @@ class FailoverTimer:
     """Times one `Attempt`."""
 
     def __init__(self, router: Router, peer: Peer, sent_ms: float, terms: FailoverTerms) -> None:
-        deadline_ms, allowance_ms, size_ms, may_leave_early, abandons, requests = terms
+        deadline_ms, allowance_ms, size_ms, may_leave_early, may_be_queued, requests = terms
         calls, left_ms = router.calls, deadline_ms - sent_ms
         timeout_ms = calls.compute_failover_timeout_ms(left_ms)
         delay_ms = calls.compute_failover_delay_ms(left_ms) if may_leave_early else timeout_ms
-        if abandons:
-            timeout_ms = max(timeout_ms, min(left_ms / 2, ABANDON_AFTER_MS))
+        if may_be_queued:
+            timeout_ms = max(timeout_ms, min(left_ms / 2, QUEUED_TIMEOUT_MS))
         self.peer = peer
         self._router = router
         self._requests = requests
@@ -135,6 +139,9 @@ class FailoverTimer:
         is_late = is_stalled and now_ms >= self.sent_ms + self._half_time_ms
         if self._is_frozen(now_ms) or ((is_down or is_late) and not alternative.is_suspect(now_ms)):
             calls.failovers.borrow(self._requests)
+        elif is_stalled and self._requests == 1:
+            if not calls.failovers.spend_or_probe(now_ms):
+                return False
         elif not calls.failovers.spend(self._requests):
             return False
         calls.hedging.hedges += 1
@@ -152,6 +159,11 @@ def compute_write_allowance_ms(table: TableConfig, payload: bytes | None) -> flo
         return bytes_ms + CHANGE_ALLOWANCE_MS * len(decode_changes(payload))
     except InvalidRequest:  # the coordinator reports it
         return bytes_ms
+
+
+def may_wait_for_rounds(table: TableConfig, peer: Peer) -> bool:
+    """Return whether a request may be in a proposer's queue, which a second proposer would slow."""
+    return table.conflict_rule == "strong" and peer.in_flight > STRONG_QUEUE_MIN
 
 
 def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from itertools import permutations
 from math import inf
 from typing import Any
 
@@ -90,6 +91,31 @@ def test_failovers_leave_the_budget_for_retries() -> None:
             await simulation.passing(about_to_expire_ms - simulation.world.now)
             await members.add("new")
             assert set(await members.get()) == {"new"}
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_a_queue_of_strong_writes_gets_no_second_proposer() -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        nodes = simulation.cluster.machines
+        for one, other in permutations(nodes, 2):
+            simulation.cluster.network.route(one, other).wan_ms = 20.0
+        table = db.strong("strong")
+        await asyncio.gather(*(table.put("k", at, timeout_ms=5000) for at in range(1000)))
+        assert count_failovers(db) == 0
+
+    Simulation(0, CONFIG).run(scenario)
+
+
+def test_one_write_leaves_a_frozen_node_at_once_although_the_budget_is_empty() -> None:
+    """Its retry makes the item remember the writes that still wait."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        await simulation.passing(50)
+        db._router.calls.failovers.borrow(int(RETRY_BURST))
+        pause(simulation, list_owners(db, "siblings")[0], 80)
+        await asyncio.gather(*(db.table("siblings").put("k", at) for at in range(10)))
+        assert count_failovers(db) == 1
 
     Simulation(0, CONFIG).run(scenario)
 

@@ -34,6 +34,7 @@ from dynamo_client._cluster.failover_timer import (
     ITEM_ALLOWANCE_MS,
     FailoverTerms,
     is_early_retry_safe,
+    may_wait_for_rounds,
 )
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -211,6 +212,7 @@ class StrongPutBatch:
             attempt.distance_ms,
             ITEM_ALLOWANCE_MS * attempt.slots,
             may_leave_early=is_early_retry_safe(self._router, self._router.links.peers.values()),
+            may_be_queued=may_wait_for_rounds(self._table, attempt.peer),
             requests=1 if self._waiters is None else attempt.slots,
         )
 

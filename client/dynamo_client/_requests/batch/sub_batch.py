@@ -138,7 +138,11 @@ class SubBatch:
                     size_ms += compute_write_allowance_ms(table, payload)
                     is_safe &= not could_outlive_ttl(table, ttl_ms, left_ms)
         return FailoverTerms(
-            self.deadline_ms, 2 * self._distance_ms, size_ms, may_leave_early=is_safe, abandons=True
+            self.deadline_ms,
+            2 * self._distance_ms,
+            size_ms,
+            may_leave_early=is_safe,
+            may_be_queued=True,
         )
 
     def release(self) -> None:

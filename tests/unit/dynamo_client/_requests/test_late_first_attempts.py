@@ -20,7 +20,7 @@ TOO_OLD = Failure(Code.WRITE_TOO_OLD, "the item has forgotten ids this old")
 def fail_over_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "FAILOVER_MS_MIN", 25.0)
     monkeypatch.setattr(calls, "FAILOVER_TIMEOUT_MS_MIN", 50.0)
-    monkeypatch.setattr(failover_timer, "ABANDON_AFTER_MS", 50.0)
+    monkeypatch.setattr(failover_timer, "QUEUED_TIMEOUT_MS", 50.0)
 
 
 @pytest.mark.slow
