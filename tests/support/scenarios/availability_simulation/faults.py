@@ -1,6 +1,7 @@
 """The faults of one node. Each returns once the node is healthy again."""
 
 from collections.abc import Callable
+from math import inf
 
 from simulator.simulated_loop import CLIENT, Simulation
 from simulator.simulated_service import NodeService
@@ -25,6 +26,7 @@ class NodeFaults:
         self._simulation, self._service = simulation, service
         self._machine = simulation.cluster.machines[node]
         self._rng = simulation.world.rng(f"faults of {node}")
+        self.closed_ms = inf
 
     async def pause(self, duration_ms: float) -> None:
         loses_links = duration_ms > self._simulation.cluster.config.timing.idle_timeout_ms
@@ -46,6 +48,7 @@ class NodeFaults:
         await self._simulation.passing(self._rng.choice(CLOSING_MS))
         process.drain()
         await self._wait_until(lambda: not process.alive)
+        self.closed_ms = self._simulation.world.now
         await self.kill(duration_ms)
 
     async def kill(self, duration_ms: float) -> None:

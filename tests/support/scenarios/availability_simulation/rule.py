@@ -50,6 +50,8 @@ class Fault:
     node: str
     from_ms: float
     until_ms: float = inf
+    closed_ms: float = inf
+    """When a stopping node closed its connections, which a request may have crossed."""
 
     def __str__(self) -> str:
         return f"{self.kind} of {self.node} at {self.from_ms:.0f}-{self.until_ms:.0f} ms"
@@ -88,7 +90,8 @@ class Checker:
         for each in self._exceptions:
             if failed.call in each.calls and _is_unknown(failed.error):
                 from_ms = failed.from_ms - UNNOTICED_MS
-                if any(from_ms <= fault.from_ms <= failed.until_ms for fault in self.faults):
+                times_ms = [at for it in self.faults for at in (it.from_ms, it.closed_ms)]
+                if any(from_ms <= at <= failed.until_ms for at in times_ms):
                     return failed.call
         return ""
 

@@ -247,4 +247,6 @@ class AvailabilityScenario:
         self.checker.faults.append(fault := Fault(kind, node, self._world.now))
         await getattr(self._faults[node], kind)(duration_ms)
         fault.until_ms = self._world.now
+        if kind == "stop":
+            fault.closed_ms = self._faults[node].closed_ms
         self.counts[f"faults in a row: {kind}"] += 1
