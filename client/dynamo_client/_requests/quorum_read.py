@@ -142,7 +142,9 @@ class ReplicaRead:
                 self._park_or_fail()
             return
         known = None
-        is_first_round, rtt_ms = not read.asked, 0.0
+        # After a group's read the owners probably differ, so digests would cost a round trip.
+        is_first_round = not (read.asked or self.is_counted)
+        rtt_ms = 0.0
         for peer in best[:missing]:
             if peer.rtt_ms > rtt_ms:
                 rtt_ms = peer.rtt_ms

@@ -248,3 +248,13 @@ async def test_direct_reads_tell_their_timeout_to_nodes_that_take_one(
         assert suffixes
         for suffix in suffixes:
             assert suffix == () if is_released else 5000 < suffix[0] <= 7001
+
+
+async def test_differing_replicas_cost_a_group_one_more_round_trip(
+    db: Database, cluster: FakeCluster
+) -> None:
+    for key, _ in cluster["n1"].engine.scan(*ALL_KEYS, 100):
+        cluster["n1"].engine.delete(key, None)
+    assert await get_all(db, KEYS, r=3) == [[key] for key in KEYS]
+    repeats = [each for each in cluster.requests(REPLICA_GET) if b"k9" in each[2]]
+    assert len(repeats) == 3
