@@ -40,7 +40,14 @@ from dynamo.records.expiry_times import NEVER
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.live_entries import decode_live_entries
 from dynamo.records.patch import apply_patch
-from dynamo.records.record import Record, Value, highest_stamp, operation_id, operation_stamp
+from dynamo.records.record import (
+    RECENT_MS,
+    Record,
+    Value,
+    highest_stamp,
+    operation_id,
+    operation_stamp,
+)
 
 KEY, NODES, TTL_MS = b"cart", ("n1", "n2", "n3"), 64_000
 NAMES = ("a", "b", "ab", "é", "long" * 10)
@@ -180,7 +187,7 @@ def test_a_hot_counter_gives_the_same_bytes(seed: int, path: tuple[str, ...]) ->
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr(put, "build_record", lambda *given: build_both_ways(counts, *given))
         for _ in range(120):
-            cluster.now_ms += 1
+            cluster.now_ms += RECENT_MS // 100
             payload = encode_change(Entry(path, Kind.COUNTER, rng.randrange(-200, 200)))
             at, operation = rng.choice([*NODES, "n2", "n2"]), cluster.operation(rng.randrange(9))
             cluster.begin_put(at, KEY, payload, None, operation, settle=rng.random() < 0.4)

@@ -110,6 +110,7 @@ def test_the_commands_name_the_blocking_table(monkeypatch):
         return PROTOCOL_MAX
 
     monkeypatch.setattr("dynamo_client.cli.force_preview.fetch_topology", fetch_topology)
-    db = SimpleNamespace(status=status, active_protocol=active_protocol)
+    view = SimpleNamespace(rings=cluster.cores[N1].kernel.state.rings, tables={})
+    db = SimpleNamespace(status=status, active_protocol=active_protocol, view=lambda: view)
     for command in member_change.transfers(db, False), member_change.force(db, [], False):
         assert any("blocked by table cart" in line for line in asyncio.run(command).lines)
