@@ -68,6 +68,10 @@ OVERLOADED: Final = Rule(
 )
 """A write does not leave for an owner that has just refused one too."""
 
+ITEM_BUSY: Final = Rule(leaves=False, then=Then.WAIT_FOR_BUDGET, leaves_non_owner=True)
+"""An overload while the client has many writes of this strong item in flight. Another owner would
+be a second proposer, and slow them all."""
+
 REPLICA_FULL: Final = Rule(
     leaves=False, then=Then.WAIT_FOR_BUDGET, leaves_non_owner=True, node_retries=True
 )

@@ -95,13 +95,15 @@ class Attempts:
             self.pending.append(node)
         self.tried.append(node)
 
-    def refused(self, node: NodeId, failure: Failure, others: list[NodeId]) -> RetryStep:
+    def refused(
+        self, node: NodeId, failure: Failure, others: list[NodeId], rule: Rule | None = None
+    ) -> RetryStep:
         """Record a failure response. `others` are the connected owners not yet tried."""
         if node in self.pending:
             self.pending.remove(node)
         self.failure = failure
         self._open |= failure.unknown
-        rule = find_rule(failure)
+        rule = rule or find_rule(failure)
         if rule is WRONG_RING:
             self._is_ring_changing = True
         elif rule is NO_QUORUM:

@@ -107,6 +107,23 @@ def test_a_queue_of_strong_writes_gets_no_second_proposer() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
+@pytest.mark.parametrize(("limit", "proposer"), [(200, 1), (0, 2)])
+def test_the_writes_of_a_busy_strong_item_leave_only_a_node_that_admits_none(
+    limit: int, proposer: int
+) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        machines = simulation.cluster.machines
+        admissions = [
+            machines[at].process.kernel.state.admission for at in list_owners(db, "strong")
+        ]
+        admissions[0]._client_limit = limit
+        table = db.strong("strong")
+        await asyncio.gather(*(table.put("k", at, timeout_ms=5000) for at in range(240)))
+        assert [at for at, each in enumerate(admissions, 1) if each.finished] == [proposer]
+
+    Simulation(0, CONFIG).run(scenario)
+
+
 def test_one_write_leaves_a_frozen_node_at_once_although_the_budget_is_empty() -> None:
     """Its retry makes the item remember the writes that still wait."""
 
