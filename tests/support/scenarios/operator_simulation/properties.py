@@ -49,6 +49,7 @@ class Properties:
         self.may_end_undrained = False
         """Whether a dry run has warned of an outage that spans several changes."""
         self.destroyed, self._emptied = 0, set()
+        self._had_new_disk = False
         self._copied: dict[tuple[str, int], int] = {}
         """The epoch in which each member last finished copying a partition."""
 
@@ -70,6 +71,7 @@ class Properties:
 
     def note_fault(self, members: Iterable[str], *, loses_disk: bool) -> None:
         """Call this before the members stop."""
+        self._had_new_disk = self._has_new_disk()
         for table, keys in self.attempted.items():
             for key in keys:
                 if (holders := self._list_holders(table, key)) and holders <= {*members}:
@@ -135,7 +137,9 @@ class Properties:
         require(found == wanted, NOT_REPAIRED, f"the members are {found}, not {wanted}")
 
     def _has_new_disk(self) -> bool:
-        return any(not self._cluster.machines[name].is_dead for name in self._emptied)
+        """Return whether a node has returned on an empty disk, even if it has died again."""
+        is_back = any(not self._cluster.machines[name].is_dead for name in self._emptied)
+        return is_back or self._had_new_disk
 
     def _check_copy(self, node: str, partition: int, epoch: int) -> None:
         """A copy stays valid while every epoch gives the node that partition, for the same N."""
