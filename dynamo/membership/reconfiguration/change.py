@@ -200,6 +200,12 @@ class RingChange:
         self._reports[node] = report
         self._absent_ms.pop(node, None)
 
+    def drop_outdated_reports(self, incarnations: Mapping[NodeId, str]) -> None:
+        """Forget the progress of each member that has since returned on another disk."""
+        for node, report in [*self._reports.items()]:
+            if (incarnations.get(node) or report.incarnation) != report.incarnation:
+                del self._reports[node]
+
     def expire_absent_leavers(self, up: Collection[NodeId], now_ms: float) -> None:
         """Stop waiting for the hints of leaving members that have been unreachable too long."""
         absent = [node for node in self._leaving if node not in up]

@@ -487,6 +487,7 @@ class ReconfigurationManager(Component):
         if self.upgrades.versions.active < V_RING_HISTORY:
             report = drop_new_fields(report)
         if self._change is not None:
+            self._change.drop_outdated_reports(self.incarnations)
             self._change.expire_absent_leavers(self._up | {self._me.node}, now_ms)
             self._change.track_handover(self._up | {self._me.node}, now_ms)
         if self._transition is not None and not self._in_sync:

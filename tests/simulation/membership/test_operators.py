@@ -51,6 +51,10 @@ def test_a_node_that_a_forced_change_has_removed_takes_a_dead_ones_place():
     OperatorScenario(615294).run()
 
 
+def test_a_joiner_that_returns_on_an_empty_disk_copies_again_before_the_change_ends():
+    OperatorScenario(652839).run()
+
+
 @pytest.mark.parametrize("seed", [621324, 623559])
 def test_a_plan_warns_that_several_changes_in_one_outage_end_streams(seed):
     OperatorScenario(seed).run()

@@ -104,6 +104,15 @@ def test_copy_blocker_is_reported() -> None:
     assert change.finished().ring == TOPOLOGY.target.at(3)  # type: ignore[union-attr]
 
 
+@pytest.mark.parametrize(("linked", "is_ready"), [("life", True), ("", True), ("another", False)])
+def test_a_copy_does_not_count_once_its_disk_is_known_to_be_lost(linked, is_ready) -> None:
+    change = start_change()
+    for node in (*OLD, NEW):
+        change.record_progress(node, report())
+    change.drop_outdated_reports({NEW: linked})
+    assert change.is_ready() == is_ready
+
+
 def test_report_from_another_epoch_is_ignored() -> None:
     change = start_change()
     for node in OLD:
