@@ -93,14 +93,15 @@ class _ReadGroup(Group):
         elif self.calls.failure is not None:
             future.set_result(self.calls.failure)
         else:
-            self._read_alone(at, future)
+            self._read_alone(at, future, may_differ=outcome is UNRESOLVED)
 
-    def _read_alone(self, at: int, future: Future) -> None:
+    def _read_alone(self, at: int, future: Future, *, may_differ: bool) -> None:
         key, partition, calls = self.keys[at], self.partitions[at], self.calls
         read = ReplicaRead(
             self._router, key, partition, self._table, self._r, self.last_deadline_ms, future
         )
         read._generation = self._generation  # N and R are those of the group's ring
         read.is_counted = self._read is not None and bool(self._read.parts)
+        read.may_differ = may_differ
         calls.hedging.budget.earn()
         calls.begin(read, calls.now_ms(), is_retry=True)

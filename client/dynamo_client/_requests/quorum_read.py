@@ -91,6 +91,7 @@ class ReplicaRead:
         "id",
         "is_counted",
         "key",
+        "may_differ",
     )
 
     def __init__(
@@ -117,6 +118,8 @@ class ReplicaRead:
         self._hedged = False
         self.is_counted = False
         """Whether a node has counted this read in its load report."""
+        self.may_differ = False
+        """Whether the owners probably differ, so that digests would cost a round trip."""
 
     def continue_sent(self, sent_ms: dict[Peer, float], hedge_ms: float) -> None:
         """In place of `advance`: take over a `FirstRound`, whose first peer returns the record."""
@@ -142,8 +145,7 @@ class ReplicaRead:
                 self._park_or_fail()
             return
         known = None
-        # After a group's read the owners probably differ, so digests would cost a round trip.
-        is_first_round = not (read.asked or self.is_counted)
+        asks_for_digests = not (read.asked or self.may_differ)
         rtt_ms = 0.0
         for peer in best[:missing]:
             if peer.rtt_ms > rtt_ms:
@@ -151,7 +153,7 @@ class ReplicaRead:
             self._ask(peer, now_ms, known)
             if known is not None:
                 self._digest_peers.append(peer)
-            if is_first_round:
+            if asks_for_digests:
                 known = DIGEST_ONLY
         if missing < len(best):
             self._hedge_ms = now_ms + rtt_ms + self._calls.hedging.delay_ms

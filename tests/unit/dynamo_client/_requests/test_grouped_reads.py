@@ -9,7 +9,7 @@ from fakes.cluster import FakeCluster, FakeNode, Raw, fake_cluster, hang_up, not
 
 from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.events import Received
-from dynamo.messages.kv import REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
+from dynamo.messages.kv import DIGEST_ONLY, REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
 from dynamo.model.types import ItemKey
 from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
@@ -217,12 +217,16 @@ async def test_an_undecodable_value_fails_only_its_own_get(db: Database) -> None
 
 
 @pytest.mark.slow
-async def test_values_beyond_one_response_are_all_returned(db: Database) -> None:
+async def test_values_beyond_one_response_are_all_returned(
+    db: Database, cluster: FakeCluster
+) -> None:
     table, value = db.table("cart", RAW), bytes(400_000)
     for key in "abcdef":
         await table.put(key, value + key.encode(), w=3)
     found = await asyncio.gather(*(table.get(key) for key in "abcdef"))
     assert [item.value for item in found] == [value + key.encode() for key in "abcdef"]
+    singles = [known for _, _, _, known, *_ in cluster.requests(REPLICA_GET)]
+    assert singles.count(DIGEST_ONLY) == len(singles) / 2 > 1, "one owner sends each value"
 
 
 async def test_gets_with_different_owners_are_not_mixed() -> None:
