@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from signal import SIGKILL
@@ -33,15 +33,17 @@ class Operator:
         *,
         forks: bool = False,
         is_low_priority: bool = False,
+        python: Sequence[str] = (),
     ) -> None:
         """`seeds` returns the current members. `timeout_s` applies to each command.
 
         With `forks`, commands skip their imports, which would make a benchmark's times too short.
         With `is_low_priority`, they leave the cores to the nodes, as if they ran on another host.
+        `python` runs the commands on another release's sources, unless they are forks.
         """
         self._seeds, self._timeout_s, self._is_low_priority = seeds, timeout_s, is_low_priority
         script = Path(sys.executable).with_name("dynamo")
-        self._program = python_command(PROGRAM) if forks else (str(script),)
+        self._program = python_command(PROGRAM) if forks else (*python, str(script))
         if forks:
             import_in_background(PROGRAM)
 

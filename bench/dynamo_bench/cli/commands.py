@@ -70,6 +70,7 @@ from dynamo_bench.performance.suites.grpc.command import grpc
 from dynamo_bench.performance.suites.large.command import cold, large
 from dynamo_bench.performance.suites.recovery import recovery
 from dynamo_bench.performance.suites.security import security
+from dynamo_bench.performance.suites.service_level.limit import show_limit
 from dynamo_bench.performance.suites.service_level.report import show_service_level
 from dynamo_bench.performance.suites.service_level.run import Plan
 from dynamo_bench.performance.suites.space import space
@@ -461,13 +462,28 @@ def behind(
     seconds: Annotated[
         float, typer.Option(min=1, help="Length of the quiet period and the outage in --events.")
     ] = 20,
+    finds_limit: Annotated[
+        bool,
+        typer.Option(
+            "--find-limit",
+            help="Repeat --events at rates that rise from --rate by an eighth, until a request "
+            "fails or a p99.9 exceeds 300 ms. Exit with 1 if that happens at --rate.",
+        ),
+    ] = False,
+    release: Release = None,
 ) -> None:
     """Measure how a node catches up after missing many writes, or the latency during events."""
+    if not finds_limit:
+        refuse_options(context, ("release",), "needs --find-limit")
     if has_events:
         refuse_options(context, ("job", "is_strong", "has_only_gets"), "does not apply to --events")
         given = {name: context.params[name] for name in Plan._fields if is_given(context, name)}
-        raise typer.Exit(0 if show_service_level(Plan(**given), runs, directory, as_json) else 1)
-    refuse_options(context, ("runs", "seconds"), "needs --events")
+        if finds_limit:
+            holds = show_limit(Plan(**given), runs, release, directory, as_json)
+        else:
+            holds = show_service_level(Plan(**given), runs, directory, as_json)
+        raise typer.Exit(0 if holds else 1)
+    refuse_options(context, ("runs", "seconds", "finds_limit"), "needs --events")
     if job:
         refuse_options(context, ("rate", "is_strong"), "does not apply to --job")
     else:

@@ -11,6 +11,7 @@ import typer
 import uvloop
 
 from dynamo_bench.harness import output
+from dynamo_bench.harness.cluster import PYTHON
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.performance.suites.service_level.run import EventResult, Plan, measure
@@ -41,11 +42,8 @@ class EventSummary(NamedTuple):
 
 def show_service_level(plan: Plan, runs: int, directory: Path | None, as_json: bool) -> bool:
     """Measure and print. Return whether every event kept the service level."""
-    results: list[dict[str, EventResult]] = []
-    for _ in range(runs):
-        with TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
-            results.append(uvloop.run(measure(Path(scratch), plan, create_step_logger())))
-    summaries = {name: summarize([run[name] for run in results]) for name in results[0]}
+    results = measure_runs(plan, runs, directory)
+    summaries = summarize_events(results)
     holds = all(summary.holds for summary in summaries.values())
     if as_json:
         document = {
@@ -64,6 +62,20 @@ def show_service_level(plan: Plan, runs: int, directory: Path | None, as_json: b
             typer.echo(f"{name}: {miss}")
     output.show_facts(output.create_console(), {"runs": runs, **plan._asdict(), **machine_facts()})
     return holds
+
+
+def measure_runs(
+    plan: Plan, runs: int, directory: Path | None, python: Sequence[str] = PYTHON
+) -> list[dict[str, EventResult]]:
+    results = []
+    for _ in range(runs):
+        with TemporaryDirectory(prefix="dynamo-bench-", dir=directory) as scratch:
+            results.append(uvloop.run(measure(Path(scratch), plan, create_step_logger(), python)))
+    return results
+
+
+def summarize_events(results: Sequence[dict[str, EventResult]]) -> dict[str, EventSummary]:
+    return {name: summarize([run[name] for run in results]) for name in results[0]}
 
 
 def summarize(runs: Sequence[EventResult]) -> EventSummary:

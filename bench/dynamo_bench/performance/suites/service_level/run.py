@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from statistics import median
 from tempfile import mkdtemp
@@ -16,7 +16,7 @@ from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
-from dynamo_bench.harness.nodes import N, NodeGroup, R, W
+from dynamo_bench.harness.nodes import NEW_INTERPRETER, N, NodeGroup, R, W
 from dynamo_bench.performance.suites.service_level import load
 
 NAMES = node_names(5)
@@ -58,9 +58,12 @@ class EventResult(NamedTuple):
 
 
 async def measure(
-    directory: Path, plan: Plan, log: Callable[[str], None]
+    directory: Path, plan: Plan, log: Callable[[str], None], python: Sequence[str]
 ) -> dict[str, EventResult]:
-    """Return the results by event. Raises CannotMeasure."""
+    """Return the results by event. Raises CannotMeasure.
+
+    `python` runs the version that is measured: its nodes, its client and its commands.
+    """
     port = free_base_port(nodes=len(NAMES))
     group = NodeGroup(
         directory,
@@ -71,15 +74,16 @@ async def measure(
         timing="lan",
         # With fewer zones than nodes, some nodes would own every partition.
         node_settings={name: {"zone": name} for name in NAMES},
+        program=(*python, *NEW_INTERPRETER),
     )
     periods: list[tuple[float, float]] = []
     observed: dict[str, Conditions] = {}
-    log(f"loading {plan.keys:,} items")
+    log(f"loading {plan.keys:,} items, for {plan.rate:,.0f} requests a second")
     async with group as nodes:
         spec = {"seeds": ",".join(nodes.seeds), **plan._asdict()}
-        async with ClientProcesses(load.__name__, spec, 1, directory) as client:
+        async with ClientProcesses(load.__name__, spec, 1, directory, python) as client:
             await asyncio.sleep(plan.seconds)  # for the checkpoints that follow the loading
-            events = _Events(nodes, plan.seconds)
+            events = _Events(nodes, plan.seconds, python)
             for name, action in events.list_actions().items():
                 log(name)
                 start_s = time.monotonic()
@@ -93,10 +97,12 @@ async def measure(
 
 
 class _Events:
-    def __init__(self, nodes: NodeGroup, seconds: float) -> None:
+    def __init__(self, nodes: NodeGroup, seconds: float, python: Sequence[str]) -> None:
         self._nodes, self._seconds = nodes, seconds
         self._failing = nodes.by_name[FAILING]
-        self._operator = Operator(lambda: nodes.seeds, EVENT_TIMEOUT_S, is_low_priority=True)
+        self._operator = Operator(
+            lambda: nodes.seeds, EVENT_TIMEOUT_S, is_low_priority=True, python=python
+        )
         self._killed_cpu_s = 0.0
 
     def list_actions(self) -> dict[str, Callable[[], Awaitable[object]]]:
