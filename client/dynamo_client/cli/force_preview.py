@@ -13,7 +13,11 @@ from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
 from dynamo.protocol import V_FORCE_VIEWS, V_TABLE_REWINDS
 from dynamo_client.backups.restoring.restore_control import fetch_topology
-from dynamo_client.cli.plan_streams import describe_endangered, describe_outage_risk
+from dynamo_client.cli.plan_streams import (
+    describe_endangered,
+    describe_outage_risk,
+    name_endangered,
+)
 from dynamo_client.database import Database
 
 
@@ -24,6 +28,8 @@ class ForcePreview(NamedTuple):
     effects: dict[str, list[str]]
     notes: list[str]
     """The effects as text, and warnings."""
+    endangered_streams: list[str]
+    """Of the tables without `effects`."""
 
 
 async def preview_force(
@@ -56,9 +62,10 @@ async def preview_force(
         notes.insert(0, _describe_outcome(topology, plan.topology))
     spared = [table for table in topology.schema.effective_tables() if not effects.get(table.name)]
     target = plan.topology.rings.both[-1]
-    notes += describe_endangered(topology.ring, target, spared)
-    notes += describe_outage_risk(topology, target, {*topology.members} - up)
-    return ForcePreview(command, topology.epoch, losses, effects, notes)
+    outage_notes = describe_outage_risk(topology, target, {*topology.members} - up)
+    notes += describe_endangered(topology.ring, target, spared) + outage_notes
+    endangered = name_endangered(topology.ring, target, spared, has_outage_risk=bool(outage_notes))
+    return ForcePreview(command, topology.epoch, losses, effects, notes, endangered)
 
 
 def _describe_outcome(before: Topology, after: Topology) -> str:

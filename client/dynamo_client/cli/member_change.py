@@ -228,6 +228,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     losses += [] if change is None else change.get("blockers", [])
     losses += preview.losses
     report = {"losses": losses, "quarantined": stores, "effects": preview.effects}
+    report["endangered_streams"] = preview.endangered_streams
     lines = ["members may use different rings until all have the forced epoch", *losses]
     lines += [*preview.notes, *_format_quarantined(stores)]
     if not yes:

@@ -71,7 +71,8 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
     losses = _predict_losses(db, plan, {**view.addresses, **joining})
     lines += ["afterwards, with every member up:", *format_losses(losses, ring.partitions)]
     report = {**_as_json(plan), **space, "waits_for": down, "losses": [*map(describe_loss, losses)]}
-    report |= {"blockers": blockers, "endangered_streams": name_endangered(*rings, tables)}
+    endangered = name_endangered(*rings, tables, has_outage_risk=bool(stream_notes))
+    report |= {"blockers": blockers, "endangered_streams": endangered}
     return CommandResult(DONE, report, [*plan.show(), *lines], tuple(notes))
 
 

@@ -13,11 +13,16 @@ from dynamo.ring.ring import Ring
 OUTAGE_NOTE = "change streams may end if a member has been down since before the last change ended"
 
 
-def name_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[str]:
-    """The stream of a transactional table reads its change log, which moves like any data."""
-    return sorted(
-        at.name for at in list_endangered(ring, target, tables) if not is_internal(at.name)
-    )
+def name_endangered(
+    ring: Ring, target: Ring, tables: Iterable[TableConfig], *, has_outage_risk: bool = False
+) -> list[str]:
+    """Return the tables whose streams may end.
+
+    An outage puts all at risk, because the history does not say how many nodes have left during
+    it. The stream of a transactional table reads its change log, which moves like any data.
+    """
+    endangered = tables if has_outage_risk else list_endangered(ring, target, tables)
+    return sorted(at.name for at in endangered if not is_internal(at.name))
 
 
 def describe_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[str]:

@@ -77,7 +77,7 @@ class Operator:
             async with self._connect() as db:
                 if not isinstance(command, CancelChange):
                     plan = await show_plan(db, command)
-                    self._properties.may_end.update(plan.json["endangered_streams"])
+                    self._properties.may_end |= self._find_tables(plan.notes, "change streams")
                     self._properties.may_end_undrained |= OUTAGE_NOTE in plan.notes
                     self._properties.may_lose |= self._find_tables(plan.notes, "every copy")
                 result = await commit(db, *encode_command(command), None, False)
