@@ -5,7 +5,7 @@ flag = $(if $(filter-out 0 1,$($1)),$(error $1 must be 0 or 1),$(if $(filter 1,$
 # $(call refuse,NAME...) stops a target that was given an option of another one.
 refuse = $(foreach name,$1,$(if $(findstring command,$(origin $(name))),$(error $@ has no option $(name))))
 
-.PHONY: sim fuzz sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle
+.PHONY: sim fuzz sim-shop sim-transactions chaos chaos-dynamodb chaos-regions chaos-shop lifecycle soak
 
 # 5,000 seeds take hours; docs/internals/testing.md has the options. Fewer: SEEDS=150; one: SEED=42;
 # new ones for a limited time: FIRST=100000 MINUTES=60.
@@ -59,3 +59,7 @@ chaos-shop: $(INSTALLED)
 lifecycle: $(INSTALLED)
 	$(BIN)/dynamo-bench lifecycle $(if $(SEED),--seed $(SEED),--sequences 4) $(if $(RELEASE),--release $(RELEASE))
 	$(BIN)/dynamo-bench lifecycle --regions $(if $(SEED),--seed $(SEED),--sequences 2) $(if $(RELEASE),--release $(RELEASE))
+
+# Five secured nodes for an hour, with faults and backups; their resources must level off. Longer: MINUTES=240.
+soak: $(INSTALLED)
+	$(BIN)/dynamo-bench lifecycle --soak $(or $(MINUTES),60) --patience 300 $(if $(SEED),--seed $(SEED))

@@ -1,5 +1,6 @@
 """Describes the hardware, software and system load behind a measurement."""
 
+import fnmatch
 import os
 import platform
 import shutil
@@ -54,3 +55,13 @@ def _commit() -> str | None:
     if shutil.which("git") is None or not git("ls-files", file.name):
         return None
     return git("describe", "--always", "--dirty", "--exclude=*")
+
+
+def count_disk_bytes(directory: Path, pattern: str = "*") -> int:
+    """Return the allocated size of the matching files under a directory. They may come and go."""
+    blocks = 0
+    for folder, _, names in os.walk(directory):
+        for name in fnmatch.filter(names, pattern):
+            with suppress(FileNotFoundError):
+                blocks += Path(folder, name).stat().st_blocks
+    return blocks * 512

@@ -40,6 +40,15 @@ def lifecycle(
     regions: Annotated[
         bool, typer.Option("--regions", help="Run the sequence that adds and loses regions.")
     ] = False,
+    soak: Annotated[
+        float | None,
+        typer.Option(
+            min=0.5,
+            metavar="MINUTES",
+            help="Run five secured nodes for this long, with faults and backups, and check that "
+            "their resources level off.",
+        ),
+    ] = None,
     patience: Annotated[
         float, typer.Option(min=1, help="Seconds that any one recovery or command may take.")
     ] = 90,
@@ -58,12 +67,17 @@ def lifecycle(
         raise typer.BadParameter(problem, param_hint="--events")
     if regions and names:
         raise typer.BadParameter("--regions chooses the events; omit one", param_hint="--events")
+    if soak and (regions or names or release):
+        problem = "--soak chooses the events; omit --events, --regions and --release"
+        raise typer.BadParameter(problem, param_hint="--soak")
     runner = Runner(seed, directory, as_json=as_json)
     reports = []
     for number in range(runner.seed, runner.seed + sequences):
         plan = Plan(number, number % 2 == 1, release if number % 4 >= 2 else None, names, patience)
         if regions:
             plan = plan._replace(events=[*(["upgrade"] if plan.release else []), *SEQUENCE])
+        if soak:
+            plan = plan._replace(is_secure=True, soak_s=60 * soak)
         result = _run_and_report(plan, runner)
         reports.append({"seed": number, "secure": plan.is_secure, **result._asdict()})
         if result.failure is not None:

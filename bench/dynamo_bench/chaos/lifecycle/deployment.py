@@ -114,7 +114,7 @@ class Deployment:
             )
             for at, offset in enumerate(range(GATEWAY_OFFSET, GATEWAY_OFFSET + gateways), 1)
         ]
-        scheme = "https" if is_secure else "http"
+        scheme = "https" if self.secrets else "http"
         self.endpoints = [f"{scheme}://{HOST}:{gateway.port}" for gateway in self.gateways]
 
     async def start(self, stack: AsyncExitStack) -> None:
@@ -130,10 +130,12 @@ class Deployment:
         self.admin: Database = await stack.enter_async_context(self.connect())
         """An administrator's connection, which stays open throughout."""
 
-    async def start_clone(self, stack: AsyncExitStack, name: str | None) -> "Deployment":
+    async def start_clone(
+        self, stack: AsyncExitStack, name: str | None, *, gateways: int = 0
+    ) -> "Deployment":
         """Run an empty node with this cluster's id, secrets and locations, and by default name."""
         (directory := self.directory / "clone").mkdir()
-        clone = Deployment(directory, 0, self.patience_s, gateways=0, secrets=self.secrets)
+        clone = Deployment(directory, 0, self.patience_s, gateways=gateways, secrets=self.secrets)
         clone._identity = self._identity | ({"name": name} if name else {})
         clone.backups, clone.archive = self.backups, self.archive
         await clone.start(stack)
@@ -335,4 +337,5 @@ class Deployment:
             for name in self.members
             for at in range(self.workers.get(name, 1))
         ]
-        return await find_unsettled(self.admin, workers, full=self.limits)
+        full = [name for name, limits in self.limits.items() if "disk_reserve_bytes" in limits]
+        return await find_unsettled(self.admin, workers, full)

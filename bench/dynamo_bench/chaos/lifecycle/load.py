@@ -23,7 +23,6 @@ COLD_KEYS, COLD_KEYS_MAX = 12, 120
 """Cold keys are written once, so that no later write hides their loss."""
 SHORT_TTL_S, LONG_TTL_S = 2, 86_400
 PAUSE_S = 0.12
-"""The longest pause between two requests."""
 TRANSIENT = (Unavailable, TransactionConflict, TransactionCancelled)
 
 Request = Callable[[TableClient], Awaitable[Problem]]
@@ -42,6 +41,8 @@ class TableLoad:
         """The errors besides TRANSIENT that the current event may cause."""
         self.may_reopen = False
         """Whether the current event replaces the table, so that its handles may stay invalid."""
+        self.pause_s = PAUSE_S
+        """The longest pause between two requests."""
         self.counts = Counter[str]()
         self.last_error = ""
         self._failed: Callable[[], Awaitable[Problem]] | None = None
@@ -51,7 +52,7 @@ class TableLoad:
     async def run(self) -> None:
         """Send random requests until cancelled."""
         while True:
-            await asyncio.sleep(self._rng.uniform(0, PAUSE_S))
+            await asyncio.sleep(self._rng.uniform(0, self.pause_s))
             async with self.lock:
                 await self._send_random(self._rng.choice(self.clients))
 

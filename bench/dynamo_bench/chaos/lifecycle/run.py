@@ -3,8 +3,9 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from dynamo_bench.chaos.lifecycle.deployment import CURRENT_RELEASE, Deployment
 from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS, EVENTS, regions
 from dynamo_bench.chaos.lifecycle.events.event import Event
 from dynamo_bench.chaos.lifecycle.scenario import Scenario
+from dynamo_bench.chaos.lifecycle.soak import configure_cluster, soak
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.operator import CommandFailed
 from dynamo_bench.chaos.plan import Log
@@ -34,6 +36,8 @@ class Plan(NamedTuple):
     events: Sequence[str]
     """If empty, events are drawn until each has occurred."""
     patience_s: float
+    soak_s: float | None = None
+    """If set, the soak test runs for this long in place of the events."""
 
 
 class Result(NamedTuple):
@@ -58,6 +62,10 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
         program=program,
     )
     scenario = Scenario(cluster, plan.seed, is_upgraded=plan.release is None)
+    events: Iterable[Event] = choose_events(plan, scenario)
+    if plan.soak_s:
+        configure_cluster(cluster)
+        events = [Event("soak", partial(soak, duration_s=plan.soak_s, log=log))]
     begun, failure, started_s = list[str](), None, time.monotonic()
     try:
         async with AsyncExitStack() as stack:
@@ -65,7 +73,7 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
             await scenario.prepare(stack)
             async with scenario.running():
                 await scenario.verify()
-                for event in choose_events(plan, scenario):
+                for event in events:
                     begun.append(event.name)
                     log(f"{time.monotonic() - started_s:6.1f} s  {event.name}")
                     detail = await event.run(scenario, Random(f"{plan.seed} {len(begun)}"))

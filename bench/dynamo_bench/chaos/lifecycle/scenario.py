@@ -54,7 +54,7 @@ class Scenario:
         if cluster.secrets is not None:
             await self._create_user()
         applications = [
-            await self._connect(stack, endpoint, reads)
+            await self.connect(stack, cluster, endpoint, reads)
             for endpoint, reads in zip(cluster.endpoints, ("client", "server"), strict=True)
         ]
         self.applications = [application.db for application in applications]
@@ -137,11 +137,14 @@ class Scenario:
         await admin.security.create_user(USER, roles=[USER])
         self._access_key = await admin.security.create_key(USER)
 
-    async def _connect(self, stack: AsyncExitStack, endpoint: str, reads: str) -> Connections:
-        db = self.cluster.connect(reads=reads, access_key=self._access_key)
+    async def connect(
+        self, stack: AsyncExitStack, cluster: Deployment, endpoint: str, reads: str
+    ) -> Connections:
+        """Connect an application to a cluster and one of its gateways, until the stack unwinds."""
+        db = cluster.connect(reads=reads, access_key=self._access_key)
         clients = [
             stack.enter_context(
-                closing(open_client(service, endpoint, self._access_key, self.cluster.ca_file))
+                closing(open_client(service, endpoint, self._access_key, cluster.ca_file))
             )
             for service in ("dynamodb", "dynamodbstreams")
         ]

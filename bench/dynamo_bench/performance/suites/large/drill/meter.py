@@ -1,16 +1,15 @@
 """Samples the disk space of a directory and the memory of the nodes in it."""
 
 import asyncio
-import os
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
 from dynamo_bench.harness.cluster import CannotMeasure, read_anonymous_bytes
+from dynamo_bench.harness.machine import count_disk_bytes
 from dynamo_bench.harness.nodes import Daemon
 
 MEMORY_INTERVAL_S, DISK_INTERVAL_S = 0.1, 1.0
-BLOCK_BYTES = 512
 
 
 class Meter:
@@ -45,13 +44,3 @@ class Meter:
         total, *nodes = await asyncio.to_thread(lambda: [*map(count_disk_bytes, directories)])
         self._disk_bytes = max(self._disk_bytes, total)
         self._node_disk_bytes = max([self._node_disk_bytes, *nodes])
-
-
-def count_disk_bytes(directory: Path) -> int:
-    """Return the allocated size of a directory whose files may come and go."""
-    blocks = 0
-    for folder, _, names in os.walk(directory):
-        for name in names:
-            with suppress(FileNotFoundError):
-                blocks += Path(folder, name).stat().st_blocks
-    return blocks * BLOCK_BYTES

@@ -13,6 +13,7 @@ from dynamo_bench.chaos.operator import CommandFailed, Operator
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.cluster import NODES, CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import run_both
+from dynamo_bench.harness.machine import count_disk_bytes
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
 from dynamo_bench.harness.output import Check
@@ -20,7 +21,7 @@ from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.security import client_environment
 from dynamo_bench.performance.retail.expiry.visits import Visit
 from dynamo_bench.performance.suites.large.cluster import Dataset
-from dynamo_bench.performance.suites.large.drill.meter import Meter, count_disk_bytes
+from dynamo_bench.performance.suites.large.drill.meter import Meter
 from dynamo_bench.performance.suites.large.drill.workload import TABLE, Documents, Visitors
 from dynamo_client import Database, connect
 
