@@ -6,6 +6,7 @@ therefore wins. A write leaves the buffer only when it has succeeded or has been
 
 import asyncio
 import logging
+import sys
 from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
@@ -22,7 +23,12 @@ from dynamo_client.transfer.latest_writes import Failures, write_latest
 BUFFERED_WRITES_MAX, BUFFERED_BYTES_MAX = 500, 4 << 20
 """When a batch is sent. Raising them saves round trips; lowering them saves memory."""
 
-_INTERRUPTS = KeyboardInterrupt, asyncio.CancelledError
+_GREEN_INTERRUPTS = {
+    "greenlet": "GreenletExit",
+    "gevent.timeout": "Timeout",
+    "eventlet.timeout": "Timeout",
+}
+"""The exceptions that cancel a green thread, by module."""
 
 
 class WritesFailed(DynamoError):
@@ -136,6 +142,12 @@ class BatchWriter(Generic[V]):
 
 def is_interrupt(error: BaseException | None) -> bool:
     """Return whether the error asks the program to stop without further waiting."""
+    green = [
+        getattr(sys.modules[module], name)
+        for module, name in _GREEN_INTERRUPTS.items()
+        if sys.modules.get(module)
+    ]
+    interrupts = KeyboardInterrupt, asyncio.CancelledError, *green
     if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(_INTERRUPTS) is not None
-    return isinstance(error, _INTERRUPTS)
+        return error.subgroup(interrupts) is not None
+    return isinstance(error, interrupts)

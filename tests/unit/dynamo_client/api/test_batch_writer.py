@@ -3,6 +3,7 @@
 import asyncio
 import os
 import pickle
+import subprocess
 import sys
 from collections.abc import AsyncGenerator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -165,6 +166,26 @@ async def test_the_rest_is_sent_or_reported(
                 raise error
         assert (await settle(table.get("rest"))).found == is_sent
         assert ("last 1 writes" in caplog.text) != is_sent
+
+
+GREEN_PROGRAM = """
+import contextlib, sys
+import eventlet, gevent
+from dynamo_client import sync
+
+with sync.connect(sys.argv[1], timeout_ms=20_000) as db:
+    for interrupt in gevent.Timeout, gevent.GreenletExit, eventlet.Timeout:
+        with contextlib.suppress(interrupt), db.strong("ledger").batch_writer() as writer:
+            writer.put("green", 1)
+            raise interrupt
+"""
+
+
+def test_a_green_threads_timeout_or_kill_is_a_cancellation(seeds: str, db: Any) -> None:
+    command = [sys.executable, "-c", GREEN_PROGRAM, seeds]
+    result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
+    assert result.stderr.count("last 1 writes") == 3
+    assert not db.strong("ledger").get("green").found
 
 
 def load(table: Any, key: str) -> Generator[None, None, None]:
