@@ -121,7 +121,8 @@ def _check_defined_once(function: FunctionType) -> None:
 def _describe_bound(value: Any) -> object:
     """Describe a function, or a value that is a part of one. Raises _NoIdentity.
 
-    A mutable value is refused, because equal ones may differ by the time of a call.
+    A mutable value is refused, because equal ones may differ by the time of a call. Only `type`
+    examines a value: `isinstance` would evaluate a lazy proxy, such as Django's `settings`.
     """
     kind = type(value)
     if kind is FunctionType:
@@ -139,17 +140,17 @@ def _describe_bound(value: Any) -> object:
         return "slice", _describe_bound((value.start, value.stop, value.step))
     if kind is EllipsisType or _is_library_name(value):
         return "name", getattr(value, "__module__", None), ascii(value)
-    if kind in (int, datetime, time, *_SCALARS) or isinstance(value, Enum | PurePath):
+    if kind in (int, datetime, time, *_SCALARS) or issubclass(kind, Enum | PurePath):
         with suppress(InvalidRequest):  # an enum's value may be anything
             return _describe(value)
     raise _NoIdentity(f"it or a decorator binds an object of the type {kind.__name__}")
 
 
-def _is_library_name(value: object) -> bool:
+def _is_library_name(value: Any) -> bool:
     """Return whether the value is a built-in function or type, or a module's exception class."""
-    if isinstance(value, BuiltinFunctionType):
+    if issubclass(type(value), BuiltinFunctionType):
         return isinstance(value.__self__, ModuleType)
-    if not isinstance(value, type) or "<locals>" in value.__qualname__:
+    if not issubclass(type(value), type) or "<locals>" in value.__qualname__:
         return False
     return value.__module__ == "builtins" or issubclass(value, BaseException)
 

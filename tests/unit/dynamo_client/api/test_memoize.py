@@ -18,6 +18,7 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
+from django.utils.functional import SimpleLazyObject
 from drivers.table_operations import enter, settle
 
 from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync, typed
@@ -179,6 +180,17 @@ def test_a_function_that_cannot_be_shared_says_so_once(caplog: Any) -> None:
     assert not caplog.records
     assert len({CallKeys(lonely, None).build((), {}) for _ in range(2)}) == 2
     assert ["name=" in each for each in caplog.messages] == [True]
+
+
+def test_decorating_does_not_evaluate_a_lazy_default() -> None:
+    evaluations: list[str] = []
+    lazy = SimpleLazyObject(lambda: evaluations.append("settings"))
+
+    def configured(settings: Any = lazy) -> None:
+        """Its module may be imported before the settings exist."""
+
+    CallKeys(configured, None)
+    assert not evaluations
 
 
 def test_a_key_of_release_0_9_is_not_read() -> None:
