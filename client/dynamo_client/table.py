@@ -34,7 +34,7 @@ from dynamo.records.codec import covers_values, parse_context
 from dynamo.records.expiry_times import NEVER
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.connections import JITTER
-from dynamo_client._requests.arguments import as_list, as_timeout_ms
+from dynamo_client._requests.arguments import as_list, as_timeout_ms, is_empty
 from dynamo_client._requests.batch.deletes import delete_in_parts
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.batch.ttl_errors import find_ttl_errors, insert_errors, omit_failed
@@ -795,7 +795,7 @@ class Table(Memoizing, Generic[V, Current]):
         time_limit: TimeLimit,
     ) -> bytes:
         # Without a context, a delete removes only a last-write-wins value.
-        if context is None or (context in (b"", "") and not self._is_lww):
+        if context is None or (is_empty(context) and not self._is_lww):
             found = await operations.get(handle, key, sort_key, None, time_limit)
             context = found.context
             if not self._needs_delete(found):
@@ -1027,7 +1027,7 @@ class InternalTable(Table):
 
 def parse_watch_cursor(cursor: object, existing: bool) -> bytes | None:
     """Return the cursor, or None for an empty one. Raises InvalidRequest."""
-    if cursor in (None, b"", ""):
+    if cursor is None or is_empty(cursor):
         return None
     if not isinstance(cursor, bytes):
         raise InvalidRequest(f"cursor must be bytes, not {type(cursor).__name__}")

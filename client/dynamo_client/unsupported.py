@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from dynamo.errors import InvalidRequest
+from dynamo_client._requests.arguments import is_empty
 
 C = TypeVar("C", bound=type)
 
@@ -88,8 +89,8 @@ def refuse_options(table: str, kind: TableKind, options: Mapping[str, object]) -
     for name, value in options.items():
         if name not in kind.options:
             raise UnsupportedOption(f"unexpected keyword argument {name!r}; check its spelling")
-        is_empty = name in ("context", "index") and value in (b"", "")
-        if value is not None and value is not False and not is_empty:
+        is_omitted = name in ("context", "index") and is_empty(value)
+        if value is not None and value is not False and not is_omitted:
             raise UnsupportedOption(
                 f"{table} is {kind.description}, which takes no {name}=; {kind.options[name]}"
             )

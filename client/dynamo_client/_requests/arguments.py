@@ -15,6 +15,11 @@ TIMEOUT_MS_MAX: Final = 86_400_000.0
 _NUMBER_TYPES: Final = (int, float)
 
 
+def is_empty(value: object) -> bool:
+    """Return whether it is an empty string or empty bytes. `python -b` forbids comparing them."""
+    return isinstance(value, (str, bytes, bytearray, memoryview)) and not value
+
+
 def as_context(value: object) -> bytes | None:
     if value is None or type(value) is bytes:
         return value

@@ -18,6 +18,7 @@ from dynamo.transactions.schema import Field, keep_fields
 from dynamo.transactions.storage.layout import parse_keys
 from dynamo.transactions.values import Record
 from dynamo.util.builtin_types import is_integer
+from dynamo_client._requests.arguments import is_empty
 from dynamo_client.transactions.conversion import IDENTITY, Conversion
 
 PAGE_ITEMS = 256
@@ -39,7 +40,7 @@ class Cursors:
 
     def parse(self, after: object, conversion: Conversion = IDENTITY) -> Record | None:
         """Return the stored record that `after=` names, with valid keys. Raises InvalidRequest."""
-        if after in (None, b"", ""):
+        if after is None or is_empty(after):
             return None
         if isinstance(after, Record):
             keys = parse_keys(after.key, after.sort_key)

@@ -24,7 +24,7 @@ from dynamo.transactions.tables import EngineTables
 from dynamo.transactions.values import Record, Replace, Update, Updated, Written
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
-from dynamo_client._requests.arguments import as_flag, as_key, as_list
+from dynamo_client._requests.arguments import as_flag, as_key, as_list, is_empty
 from dynamo_client._requests.batch.deletes import delete_in_parts, put_and_delete
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
 from dynamo_client._requests.batch.write import Write, WriteTuple
@@ -622,7 +622,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         if len(fields) == 2:
             return fields[0], fields[1], False, b""
         key, value, expected, sort_key, ttl = Write(*fields)
-        if expected in (None, b"", "") and ttl is None:
+        if (expected is None or is_empty(expected)) and ttl is None:
             return key, value, False, sort_key
         if_absent = is_integer(expected) and expected == 0
         name = "context" if isinstance(expected, bytes) else "if_version"

@@ -2,6 +2,8 @@
 
 import re
 import signal
+import subprocess
+import sys
 import warnings
 from collections.abc import Iterator
 from datetime import timedelta
@@ -63,6 +65,28 @@ def test_an_empty_cursor_context_or_index_is_omitted(db: Any, name: str, empty: 
         table.delete("empty")
     with pytest.raises(InvalidRequest, match="needs a name"):
         table.group("", db.strong("ledger"))
+
+
+BYTES_PROGRAM = """
+import sys
+from dynamo_client import sync
+
+with sync.connect(sys.argv[1], timeout_ms=20_000) as db:
+    cart = db.table("cart")
+    for table in cart, db.strong("ledger"), db.transactions.table("seats"):
+        for sort_key in "ab":
+            table.put("strict", 1, sort_key=sort_key, context="")
+        page = table.query("strict", limit=1)
+        assert len(list(page)) == len(list(table.query("strict", after=page.cursor))) == 1
+    changes = cart.watch(existing=True)
+    next(changes)
+    cart.watch(changes.cursor)
+    cart.delete("strict", context=cart.put("strict", 1))
+"""
+
+
+def test_a_cursor_or_context_is_never_compared_with_a_string(seeds: str) -> None:
+    subprocess.run([sys.executable, "-bb", "-c", BYTES_PROGRAM, seeds], check=True, timeout=120)
 
 
 @pytest.mark.parametrize("name", NAMES)
