@@ -66,6 +66,12 @@ def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
 
 
 @pytest.mark.slow
+def test_a_table_lookup_asks_a_node_that_connects_while_it_waits_for_a_paused_one():
+    plan = draw_plan(991093)
+    AvailabilityScenario(991093, plan=plan._replace(pressures=())).run()
+
+
+@pytest.mark.slow
 @pytest.mark.rotating(3)
 @pytest.mark.parametrize("seed", [0, 3, 7, 10, 11, 13])
 def test_faults_in_a_row_fail_no_call(seed):
