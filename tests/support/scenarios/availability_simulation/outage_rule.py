@@ -14,12 +14,16 @@ class Reach(NamedTuple):
     table: TableConfig
     nodes: int
     owners: int
+    is_new_and_alone: bool = False
+    """Whether the only node is a restarted owner that has met no peer, and so serves no reads."""
 
     @property
     def pr(self) -> int:
         return self.table.r if self.table.pr is None else self.table.pr
 
     def can_read(self, pr_min: int = 0) -> bool:
+        if self.is_new_and_alone:
+            return False
         return self.nodes >= self.table.r and self.owners >= max(self.pr, pr_min)
 
     def can_put(self) -> bool:

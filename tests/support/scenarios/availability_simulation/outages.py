@@ -203,7 +203,13 @@ class OutageScenario:
             nodes = set()
         ring = self.simulation.cluster.ring
         partition = partition_of(token_of(table.id, key.encode()), ring.partitions)
-        return Reach(table, len(nodes), len(nodes & {*ring.preference_list(partition, table.n)}))
+        owners = nodes & {*ring.preference_list(partition, table.n)}
+        is_new_and_alone = len(nodes) == len(owners) == 1 and self._has_met_no_peer(*nodes)
+        return Reach(table, len(nodes), len(owners), is_new_and_alone)
+
+    def _has_met_no_peer(self, node: str) -> bool:
+        core = self.simulation.cluster.machines[node].process.core
+        return bool(core.kernel.components.readable.unconfirmed)
 
     # Calls
 
@@ -230,7 +236,7 @@ class OutageScenario:
 
         async def attempt(verb: str, key: str, rule, call: Awaitable) -> object:
             reach = self._find_reach(db, client, config, key)
-            where = f"round {number}, {client}: {verb} of {config.name}/{key} with {reach[1:]}"
+            where = f"round {number}, {client}: {verb} of {config.name}/{key} with {reach[1:3]}"
             try:
                 result = await call
             except DynamoError as error:
