@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 NAMES = ("dynamo-kv", "redis", "etcd", "cassandra", "dynamodb")
 FAULT_S = 7.0
 """Longer than the deadline of a write, so that retries alone cannot hide a fault."""
+OUTAGE_KEYS = 1000
 ALL = ",".join(NAMES)
 WORKLOADS: tuple[Workload, ...] = ("put", "get", "mixed", "ycsb-a", "ycsb-b", "ycsb-c")
 """Read and overwrite workloads only, which mean the same in every store."""
@@ -116,6 +117,14 @@ def peers(
             min=1, help="Load Cassandra until its rate is steady, for at most this many seconds."
         ),
     ] = 600,
+    outages: Annotated[
+        bool,
+        typer.Option(
+            "--outages",
+            help="Instead, count the reads and writes that succeed while one, two and three of "
+            "five machines are down. It uses 1,000 keys by default.",
+        ),
+    ] = False,
 ) -> None:
     """Compare dynamo-kv with Redis, etcd, Cassandra or DynamoDB.
 
@@ -138,6 +147,12 @@ def peers(
         refuse_options(context, unused, "does not apply to --library")
         _compare_libraries(rounds, directory, as_json)
         return
+    if outages:
+        unused = context.params.keys() - {"outages", "only", "keys", "page", "directory", "as_json"}
+        refuse_options(context, unused, "does not apply to --outages")
+        chosen = only if is_given(context, "only") else None
+        items = keys if is_given(context, "keys") else OUTAGE_KEYS
+        raise typer.Exit(_compare_outages(chosen, items, page, directory, as_json))
     if failover:
         used = (
             "failover",
@@ -228,6 +243,27 @@ def _compare_failover(
         "combined": report.build_json(combined),
         "absent": absent,
     }
+    notes = [Text(f"not compared: {name}: {reason}") for name, reason in absent.items()]
+    output.show_result(as_json, document, *(each.for_terminal() for each in tables), *notes)
+    return 0 if results else 1
+
+
+def _compare_outages(
+    only: str | None, keys: int, page: Path | None, directory: Path | None, as_json: bool
+) -> int:
+    """Show the results and return the exit code."""
+    from dynamo_bench.performance.other_stores.outages import comparison, report
+    from dynamo_bench.performance.other_stores.outages.stores import STORES
+    from dynamo_bench.performance.other_stores.report import write_section
+
+    names = [*STORES] if only is None else parse_choices(only, [*STORES], "--only")
+    facts = machine_facts()
+    log = create_step_logger()
+    results, absent = run_interruptibly(comparison.compare_outages(names, keys, directory, log))
+    tables = report.build_tables(results) if results else []
+    if page and results:
+        write_section(page, "Outages", report.describe_method(keys), tables, absent)
+    document = {"machine": facts, "outages": report.build_json(results), "absent": absent}
     notes = [Text(f"not compared: {name}: {reason}") for name, reason in absent.items()]
     output.show_result(as_json, document, *(each.for_terminal() for each in tables), *notes)
     return 0 if results else 1

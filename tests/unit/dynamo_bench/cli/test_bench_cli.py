@@ -51,6 +51,8 @@ def test_every_command_has_help(
         ("tune", "--fit", "wan", "--trial"),
         ("peers", "--failover", "--only", "cassandra"),
         ("peers", "--failover", "--rate", "5"),
+        ("peers", "--outages", "--only", "cassandra"),
+        ("peers", "--outages", "--failover"),
         ("sync", "--compiled", "."),
         ("sync", "--web-workers", "1", "--compiled", "absent"),
         ("tune", "--fit", "wan", "--rate", "5"),

@@ -27,7 +27,8 @@ from dynamo_bench.harness.network.conditions import NetworkConditions
 from dynamo_bench.harness.network.namespaces import NamespaceError, Namespaces, own_network
 from dynamo_bench.performance.other_stores.adapter import SERVERS, StoreUnavailable, wait_ready
 from dynamo_bench.performance.other_stores.failover.everyday import KEYS, EverydayCall
-from dynamo_bench.performance.other_stores.failover.stores import PORT_GROUPS, STORES, FailoverStore
+from dynamo_bench.performance.other_stores.failover.stores import STORES, FailoverStore
+from dynamo_bench.performance.other_stores.servers.tuned import PORT_GROUPS
 from dynamo_client import DynamoError
 
 FAULTS = ("kill", "freeze", "partition")

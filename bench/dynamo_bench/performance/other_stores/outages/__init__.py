@@ -1,0 +1,1 @@
+"""Compares which requests succeed while several of a store's five machines are down."""
