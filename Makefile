@@ -92,4 +92,4 @@ $(BIN)/pip:
 clean:
 	rm -rf $(VENV) .compiled build dist *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis
 
-include $(addprefix $(dir $(lastword $(MAKEFILE_LIST)))tools/make/,build.mk tests.mk faults.mk bench.mk)
+include $(addprefix $(dir $(lastword $(MAKEFILE_LIST)))tools/make/,build.mk tests.mk faults.mk bench.mk figures.mk)

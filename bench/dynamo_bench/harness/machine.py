@@ -6,6 +6,7 @@ import platform
 import shutil
 import subprocess
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.metadata import version
@@ -27,6 +28,15 @@ def machine_facts() -> dict[str, object]:
     }
 
 
+def describe_machine(facts: Mapping[str, object]) -> str:
+    """Return the sentence that states a published result's machine and commit."""
+    commit = f", commit {facts['commit']}" if facts.get("commit") else ""
+    return (
+        f"Measured on {facts['cores']} cores ({facts['processor']}), "
+        f"Python {facts['python']}{commit}."
+    )
+
+
 def load_average() -> list[float]:
     return [round(load, 2) for load in os.getloadavg()]
 
@@ -43,6 +53,7 @@ def _commit() -> str | None:
     """Return the commit of this checkout or compiled build, or None.
 
     An installed package may sit inside an unrelated repository, so git must track these files.
+    Changed Markdown does not make a checkout dirty, because some benchmarks rewrite a page.
     """
     file = Path(__file__).parent
     if (built := file.with_name("commit")).exists():
@@ -54,7 +65,8 @@ def _commit() -> str | None:
 
     if shutil.which("git") is None or not git("ls-files", file.name):
         return None
-    return git("describe", "--always", "--dirty", "--exclude=*")
+    changes = git("status", "--porcelain", "--untracked-files=no", ":/", ":(top,exclude)*.md")
+    return git("describe", "--always", "--exclude=*") + ("-dirty" if changes else "")
 
 
 def count_disk_bytes(directory: Path, pattern: str = "*") -> int:

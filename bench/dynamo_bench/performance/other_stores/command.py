@@ -199,8 +199,8 @@ def peers(
     tables = build_tables(results, stores, plan) if stores else []
     notes = [each.describe(name) for name, each in warm_ups.items()]
     if page and stores:
-        method = "\n\n".join([describe_method(plan, facts), *notes])
-        write_section(page, "Speed", method, tables, absent)
+        method = "\n\n".join([describe_method(plan), *notes])
+        write_section(page, "Speed", method, tables, absent, facts)
     console = output.create_console(stderr=as_json)
     for table in tables:
         console.print(table.for_terminal())
@@ -236,7 +236,7 @@ def _compare_failover(
     combined = report.combine_rounds(results)
     tables = report.build_tables(combined) if results else []
     if page and results:
-        write_section(page, "Failover", report.describe_method(plan, facts), tables, absent)
+        write_section(page, "Failover", report.describe_method(plan), tables, absent, facts)
     document = {
         "machine": facts,
         "failover": report.build_json(results),
@@ -262,7 +262,7 @@ def _compare_outages(
     results, absent = run_interruptibly(comparison.compare_outages(names, keys, directory, log))
     tables = report.build_tables(results) if results else []
     if page and results:
-        write_section(page, "Outages", report.describe_method(keys), tables, absent)
+        write_section(page, "Outages", report.describe_method(keys), tables, absent, facts)
     document = {"machine": facts, "outages": report.build_json(results), "absent": absent}
     notes = [Text(f"not compared: {name}: {reason}") for name, reason in absent.items()]
     output.show_result(as_json, document, *(each.for_terminal() for each in tables), *notes)

@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any
 
+from dynamo_bench.harness.machine import describe_machine
 from dynamo_bench.performance.other_stores.adapter import StoreAdapter
 from dynamo_bench.performance.other_stores.comparison import (
     LoadShape,
@@ -15,9 +15,10 @@ from dynamo_bench.performance.other_stores.comparison import (
     StoreSample,
 )
 from dynamo_bench.performance.paper.clusters import median_of
-from dynamo_bench.performance.paper.document import Column, Table, Value
+from dynamo_bench.performance.paper.document import Column, Section, Table, Value, join_sections
 
 TITLE = "# Comparison with other stores"
+PROVENANCE = re.compile("(?m)^Measured on .*")
 COLUMNS = (
     Column("workload"),
     Column("store"),
@@ -68,14 +69,12 @@ def build_json(results: StoreResults) -> dict[str, object]:
     return {"figures": figures, "batches": batches}
 
 
-def describe_method(plan: StoreComparisonPlan, machine: Mapping[str, Any]) -> str:
+def describe_method(plan: StoreComparisonPlan) -> str:
     return (
-        f"`dynamo-bench peers` measured these figures on {machine['cores']} cores "
-        f"({machine['processor']}). Each store runs as three servers, and one Python client "
-        f"process reads and writes {plan.keys:,} items of {plan.value_bytes:,} bytes. The stores "
-        f"are measured in turn, and the figures are medians of {plan.rounds} rounds of "
-        f"{plan.seconds:g} s. The machine's load average before the run was "
-        f"{machine['load_average'][0]}.\n\n"
+        "`dynamo-bench peers` runs each store as three servers, and one Python client process "
+        f"reads and writes {plan.keys:,} items of {plan.value_bytes:,} bytes. The stores are "
+        f"measured in turn, and the figures are medians of {plan.rounds} rounds of "
+        f"{plan.seconds:g} s.\n\n"
         "In the tables, *batch × calls* is the number of items in each call, and the number of "
         "calls in flight. A latency is that of a whole call, even if the call has many items. "
         "Where *client CPU* approaches 100 %, the Python client limits the rate, and the servers "
@@ -85,15 +84,31 @@ def describe_method(plan: StoreComparisonPlan, machine: Mapping[str, Any]) -> st
 
 
 def write_section(
-    page: Path, heading: str, method: str, tables: Sequence[Table], absent: Mapping[str, str]
+    page: Path,
+    heading: str,
+    method: str,
+    tables: Sequence[Table],
+    absent: Mapping[str, str],
+    machine: Mapping[str, object],
 ) -> None:
     """Add or replace one section of a Markdown page, and keep its other sections."""
     missing = "\n".join(f"- Not compared: {name}: {reason}" for name, reason in absent.items())
-    before = page.read_text("utf-8") if page.exists() else ""
-    sections = {text.partition("\n")[0]: text for text in re.split("(?m)^## ", before)[1:]}
-    sections[heading] = "\n\n".join([heading, method, *map(Table.as_markdown, tables), missing])
+    sections = _parse_sections(page.read_text("utf-8") if page.exists() else "")
+    text = "\n\n".join([f"## {heading}", method, *map(Table.as_markdown, tables), missing])
+    sections[f"## {heading}"] = Section(text, describe_machine(machine))
     page.parent.mkdir(parents=True, exist_ok=True)
-    page.write_text("\n\n## ".join([TITLE, *map(str.rstrip, sections.values())]) + "\n", "utf-8")
+    page.write_text(join_sections(TITLE, list(sections.values())), "utf-8")
+
+
+def _parse_sections(page: str) -> dict[str, Section]:
+    """Return the sections by their first line. One without a provenance has that of the page."""
+    head, *texts = re.split("(?m)^(?=## )", page)
+    sections = {}
+    for text in texts:
+        found = PROVENANCE.search(text) or PROVENANCE.search(head)
+        provenance = found[0] if found else ""
+        sections[text.partition("\n")[0]] = Section(PROVENANCE.sub("", text), provenance)
+    return sections
 
 
 def _describe_batching(store: StoreAdapter) -> str:

@@ -6,9 +6,12 @@ Tables store raw numbers; each column has its own format.
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from statistics import mode
 from typing import Any, NamedTuple, TypeAlias
 
 import rich.table
+
+from dynamo_bench.harness.machine import describe_machine
 
 FORMAT = 1
 
@@ -54,6 +57,23 @@ class Table(NamedTuple):
         ]
 
 
+class Section(NamedTuple):
+    """A part of a Markdown page."""
+
+    text: str
+    provenance: str
+    """The machine and commit; empty if they are unknown."""
+
+
+def join_sections(head: str, sections: Sequence[Section]) -> str:
+    """Return a page that states the usual provenance once, and any other below its section."""
+    usual = mode(each.provenance for each in sections) if sections else ""
+    parts = [head, usual]
+    for text, provenance in sections:
+        parts += [text] if provenance == usual else [text, provenance]
+    return "\n\n".join(part.strip() for part in parts if part) + "\n"
+
+
 class Experiment(NamedTuple):
     name: str
     title: str
@@ -70,20 +90,15 @@ class Experiment(NamedTuple):
 
     @property
     def provenance(self) -> str:
-        machine = self.machine
-        commit = f", commit {machine['commit']}" if machine.get("commit") else ""
-        return (
-            f"Measured on {machine['cores']} cores ({machine['processor']}), "
-            f"Python {machine['python']}{commit}. The machine's load average before the run was "
-            f"{machine['load_average'][0]}."
-        )
+        return describe_machine(self.machine)
+
+    def as_section(self) -> Section:
+        parts = [f"## {self.title}", f"*{self.section}.* {self.paper}", self.how]
+        tables = map(Table.as_markdown, self.tables)
+        return Section("\n\n".join([*parts, *tables]), self.provenance)
 
     def as_markdown(self) -> str:
-        parts = [f"## {self.title}", f"*{self.section}.* {self.paper}", self.how]
-        return (
-            "\n\n".join([*parts, *(table.as_markdown() for table in self.tables), self.provenance])
-            + "\n"
-        )
+        return "\n\n".join(self.as_section()) + "\n"
 
     def as_json(self) -> dict[str, Any]:
         tables = [

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from dynamo.toolkit.inputs.json_files import read_json
 from dynamo_bench.harness.result import BadResultFile
-from dynamo_bench.performance.paper.document import Experiment
+from dynamo_bench.performance.paper.document import Experiment, join_sections
 
 HEAD = """# The Dynamo paper's experiments, on this store
 
@@ -35,4 +35,4 @@ def load_experiments(directory: Path, names: Iterable[str]) -> list[Experiment]:
 
 
 def render_page(experiments: Iterable[Experiment]) -> str:
-    return "\n".join([HEAD, *(each.as_markdown() for each in experiments)])
+    return join_sections(HEAD, [each.as_section() for each in experiments])

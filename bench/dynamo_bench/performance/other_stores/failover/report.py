@@ -1,8 +1,7 @@
 """Tables, JSON and the Markdown section of the failover comparison."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from statistics import median
-from typing import Any
 
 from dynamo_bench.chaos.gray.etcd.client import DEADLINE_S
 from dynamo_bench.performance.other_stores.failover.comparison import (
@@ -91,15 +90,13 @@ def build_json(results: Sequence[FailoverResult]) -> list[dict[str, object]]:
     ]
 
 
-def describe_method(plan: FailoverPlan, machine: Mapping[str, Any]) -> str:
+def describe_method(plan: FailoverPlan) -> str:
     return (
         "`dynamo-bench peers --failover` measures how writes fare when one of a store's three "
         f"servers fails. Pauses are medians, and counts are sums, of {plan.rounds} "
         f"run{'s' * (plan.rounds > 1)} of {LEAD_S + plan.fault_s + TAIL_S:g} s on "
         f"three newly started servers. In each run, {WRITERS} writers each write a new item of "
-        f"{plan.value_bytes:,} bytes, wait {PAUSE_S * 1000:g} ms and repeat. The figures were "
-        f"measured on {machine['cores']} cores ({machine['processor']}), and the machine's load "
-        f"average before the run was {machine['load_average'][0]}.\n\n"
+        f"{plan.value_bytes:,} bytes, wait {PAUSE_S * 1000:g} ms and repeat.\n\n"
         "Each run has one of three faults. A *kill* ends the server's process, and the server "
         f"stays down. A *freeze* suspends the process for {plan.fault_s:g} s. A *partition* drops "
         "the packets between that server and the other two for the same time, while clients can "

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
@@ -40,6 +41,7 @@ from dynamo_client import connect
 from dynamo_ddb.gateway import Listener, running_gateway
 from dynamo_node import LocalCluster
 
+MACHINE = {"cores": 2, "processor": "x", "python": "3.11"}
 PLAN = StoreComparisonPlan(rounds=2, seconds=0.001, keys=6, value_bytes=10, in_flight=2, settle_s=0)
 
 
@@ -144,16 +146,29 @@ def test_report_shows_single_calls_the_fastest_batch_and_cpu(tmp_path: Path) -> 
     document = build_json(results)
     assert [row["ops_per_s"] for row in document["figures"]["a"]["put"]] == [49]
     assert [row["batch_size"] for row in document["batches"]["a"]["put"]] == [32, 128]
-    machine = {"date": "2026-01-02T03", "cores": 2, "processor": "x", "load_average": [0.1]}
-    file, method = tmp_path / "stores.md", describe_method(PLAN, machine)
-    write_section(file, "Speed", "outdated", [], {})
-    write_section(file, "Failover", "kept", [], {})
-    write_section(file, "Speed", method, tables, {"etcd": "etcd is missing"})
+    file, method = tmp_path / "stores.md", describe_method(PLAN)
+    write_section(file, "Speed", "outdated", [], {}, MACHINE)
+    write_section(file, "Failover", "kept", [], {}, MACHINE)
+    write_section(file, "Speed", method, tables, {"etcd": "etcd is missing"}, MACHINE)
     page = file.read_text()
     assert "outdated" not in page
     assert page.endswith("is missing\n\n## Failover\n\nkept\n")
     assert "| a | it is on disk | one | nothing | not measured |" in page
     assert "- Not compared: etcd: etcd is missing" in page
+
+
+def test_a_page_states_each_commit_once_and_for_the_right_sections(tmp_path: Path) -> None:
+    file = tmp_path / "stores.md"
+
+    def write(headings: str, commit: str) -> list[str]:
+        for heading in headings:
+            write_section(file, heading, "text", [], {}, MACHINE | {"commit": commit})
+        return re.findall(r"(?:## |commit )(\w+)", file.read_text())
+
+    assert write("ABC", "old") == ["old", "A", "B", "C"]
+    assert write("A", "new") == ["old", "A", "new", "B", "C"]
+    assert write("B", "new") == ["new", "A", "B", "C", "old"]
+    assert write("C", "new") == ["new", "A", "B", "C"]
 
 
 class FakeRedis:

@@ -41,9 +41,10 @@ def test_saved_experiment_loads_and_renders(tmp_path: Path) -> None:
     EXPERIMENT.save(tmp_path)
     (read,) = load_experiments(tmp_path, ["none", "one"])
     assert read == EXPERIMENT
-    written = render_page([read])
-    assert (tmp_path / "one.md").read_text() in written
-    assert "Measured on 2 cores (a processor)" in written
+    written = render_page([read, read])
+    assert (tmp_path / "one.md").read_text() == f"{read.as_section().text}\n\n{read.provenance}\n"
+    assert written.count(read.as_section().text) == 2
+    assert written.count("Measured on 2 cores (a processor)") == 1
 
 
 def test_bad_experiment_file_is_identified(tmp_path: Path) -> None:
@@ -63,4 +64,5 @@ def test_the_command_writes_both_files_and_the_page(
         main(["paper", "partitioning", "--out", str(tmp_path), "--page", str(tmp_path / "p.md")])
     assert not ended.value.code
     assert "Load balancing efficiency" in capsys.readouterr().out
-    assert (tmp_path / "partitioning.md").read_text() in (tmp_path / "p.md").read_text()
+    section, provenance = (tmp_path / "partitioning.md").read_text().rsplit("\n\n", 1)
+    assert (tmp_path / "p.md").read_text().endswith(f"{provenance}\n{section}\n")
