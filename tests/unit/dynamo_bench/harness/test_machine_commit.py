@@ -11,7 +11,9 @@ from dynamo_bench.harness import machine
 def test_changed_code_makes_the_commit_dirty_but_a_rewritten_page_does_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    module, page, code = (tmp_path / each for each in ("bench/harness/m.py", "docs/a.md", "a.py"))
+    module, page, code = (
+        tmp_path / each for each in ("bench/harness/m.py", "docs/start.md", "a.py")
+    )
     for file in module, page, code:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.touch()
