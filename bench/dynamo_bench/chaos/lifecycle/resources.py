@@ -22,7 +22,7 @@ MEMORY = "memory (MiB)"
 DESCRIPTORS = "descriptors"
 THREADS = "threads"
 DISK = "disk without the log (MiB)"
-ALLOWANCES = {MEMORY: 3, DESCRIPTORS: 2, THREADS: 1, DISK: 4}
+ALLOWANCES: dict[str, float] = {MEMORY: 3, DESCRIPTORS: 2, THREADS: 1, DISK: 3}
 LOG_BYTES_MAX = 400 * MIB
 """The write-ahead log grows by whole segments at any time, so it has a bound instead of a trend."""
 SAMPLES_MIN = 5
@@ -47,7 +47,7 @@ class Trend(NamedTuple):
         return self.last - self.middle <= self.allowance
 
     def __str__(self) -> str:
-        return f"{self.name}: {self.middle:.1f}, then {self.last:.1f} (+{self.allowance:g} allowed)"
+        return f"{self.name}: {self.middle:.1f}, then {self.last:.1f} (+{self.allowance:.1f} allowed)"
 
 
 def compute_trend(name: str, samples: Sequence[Sample], run_s: float, allowance: float) -> Trend:
@@ -91,9 +91,11 @@ class ResourceMeter:
             )
         self._record(name, DISK, Sample(elapsed_s, (total_bytes - log_bytes) / MIB))
 
-    def compute_trends(self, run_s: float) -> list[Trend]:
+    def compute_trends(self, run_s: float, retained_bytes: int) -> list[Trend]:
+        """`retained_bytes` is what a node may have added to its disk by design, at an even rate."""
+        allowances = ALLOWANCES | {DISK: ALLOWANCES[DISK] + retained_bytes / 3 / MIB}
         return [
-            compute_trend(f"{name} {resource}", samples, run_s, ALLOWANCES[resource])
+            compute_trend(f"{name} {resource}", samples, run_s, allowances[resource])
             for (name, resource), samples in sorted(self._samples.items())
         ]
 

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack
 from itertools import count, cycle
 from random import Random
 
-from dynamo.limits import MIB
+from dynamo.limits import KIB, MIB
 from dynamo_bench.chaos.lifecycle.deployment import ALL_NAMES, Deployment
 from dynamo_bench.chaos.lifecycle.events.backups import take_backup
 from dynamo_bench.chaos.lifecycle.load import SHORT_TTL_S, TableLoad
@@ -38,6 +38,8 @@ SIZE_LIMITS = {"value_bytes_max": MIB // 8, "record_bytes_max": MIB // 2}
 PAUSE_S = 0.25
 TRANSACTION_PAUSE_S = 1.0
 """The longest pauses between a table's requests."""
+RETAINED_BYTES_PER_WRITE = 2 * KIB
+"""What a node may keep for a day of each transactional write: its change record and tombstones."""
 ROUND_S = 180.0
 OUTAGE_S = 10.0
 SAMPLES = 360
@@ -72,7 +74,11 @@ async def soak(scenario: Scenario, rng: Random, *, duration_s: float, log: Log) 
             await asyncio.sleep(started_s + duration_s * number / rounds - time.monotonic())
         is_done.set()
         sampler.cancel()
-    trends = meter.compute_trends(time.monotonic() - started_s)
+    logged_writes = sum(
+        scenario.tables[kind.name].counts["writes"] for kind in KINDS if kind.is_transactional
+    )
+    run_s = time.monotonic() - started_s
+    trends = meter.compute_trends(run_s, logged_writes * RETAINED_BYTES_PER_WRITE)
     await scenario.verify()
     log("\n".join(map(str, trends)))
     if growing := [str(trend) for trend in trends if not trend.is_level]:
