@@ -47,7 +47,9 @@ class Trend(NamedTuple):
         return self.last - self.middle <= self.allowance
 
     def __str__(self) -> str:
-        return f"{self.name}: {self.middle:.1f}, then {self.last:.1f} (+{self.allowance:.1f} allowed)"
+        return (
+            f"{self.name}: {self.middle:.1f}, then {self.last:.1f} (+{self.allowance:.1f} allowed)"
+        )
 
 
 def compute_trend(name: str, samples: Sequence[Sample], run_s: float, allowance: float) -> Trend:
