@@ -21,8 +21,8 @@ NODE_WAIT_MS = 250
 """How long the last failure domain may take to respond. Raising it slows every wait while a node is
 silent; lowering it counts more slow nodes as missing."""
 HINTS_WAIT_MS = 2000
-"""How long to wait for pending hints, within half of the timeout. Raising it delays requests behind
-a long backlog; lowering it refuses more of them just after an outage."""
+"""How long to wait for pending hints. Raising it delays requests behind a long backlog; lowering it
+refuses more of them just after an outage."""
 POLL_MS = 50
 _DOMAINS_MIN = 3
 """With fewer zones or hosts than this, one of them holds a quorum, so it is no failure domain."""
@@ -59,9 +59,12 @@ class HandoffWatch:
     async def wait(self, timeout_ms: float) -> bool:
         """Wait until no serving node is owed a hint. Return whether every node is serving.
 
-        Raises Unavailable if several failure domains are missing, or stay behind.
+        A single failure domain that is behind gets at most half of the timeout. Raises Unavailable
+        if several are missing, or stay behind.
         """
-        patience = Deadline(min(HINTS_WAIT_MS, timeout_ms / 2))
+        wait_for_one = Deadline(min(HINTS_WAIT_MS, timeout_ms / 2))
+        wait_for_several = Deadline(HINTS_WAIT_MS)
+        problem = f"too few nodes responded within {timeout_ms:.0f} ms"
         domains = self._assign_domains()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000):
@@ -72,12 +75,14 @@ class HandoffWatch:
                         missing = ", ".join(sorted(domains.keys() - serving))
                         raise _build_error(f"the nodes {missing} are not serving")
                     current = serving.difference(*(each["hints"] for each in statuses.values()))
-                    if current == serving or patience.is_over():
-                        if _count_missing(domains, current) > 1:
-                            raise _build_error("the writes of an outage are still being delivered")
+                    if _count_missing(domains, current) > 1:
+                        problem = "the writes of an outage are still being delivered"
+                        if wait_for_several.is_over():
+                            break
+                    elif current == serving or wait_for_one.is_over():
                         return serving >= domains.keys()
                     await asyncio.sleep(POLL_MS / 1000)
-        raise _build_error(f"too few nodes responded within {timeout_ms:.0f} ms")
+        raise _build_error(problem)
 
     def _assign_domains(self) -> dict[str, str]:
         """Return the zone, host or node of each member in this region."""

@@ -117,6 +117,18 @@ def test_pending_hints_are_awaited_for_a_while() -> None:
     run_virtually(run())
 
 
+def test_hints_for_two_nodes_are_awaited_for_the_whole_of_a_short_timeout() -> None:
+    async def run() -> None:
+        cluster = Cluster("aaaaa")
+        cluster.hints["n4"] = {"n0": 1, "n1": 1}
+        waiting = asyncio.create_task(wait(cluster, SHORT_TIMEOUT_MS))
+        await passing(0.75 * SHORT_TIMEOUT_MS / 1000)
+        cluster.hints.clear()
+        assert await waiting
+
+    run_virtually(run())
+
+
 @pytest.mark.parametrize("timeout_ms", [SHORT_TIMEOUT_MS, TIMEOUT_MS])
 @pytest.mark.parametrize(("stopped", "expected"), [(set(), True), ({"n1"}, None)])
 def test_a_long_backlog_counts_as_a_missing_node(
