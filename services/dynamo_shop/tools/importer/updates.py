@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.categories import fold_category
+from dynamo_shop.domain.products.categories import drop_paths, fold_category
 from dynamo_shop.tools.importer import cells
 from dynamo_shop.tools.importer.columns import SOURCES, name_column
 from dynamo_shop.tools.importer.contents import FileContents
@@ -196,10 +196,13 @@ class RowContext:
         if self._columns.platform or not text:
             return False
         if part == "categories":
-            readings = magento.split_categories(text), cells.escape_category_path(text)
-            return text in _MAGENTO_KINDS or [*old.categories] in map(
-                cells.parse_categories, readings
+            from_magento = cells.parse_categories(magento.split_categories(text))
+            readings = (
+                from_magento,
+                drop_paths(from_magento),  # as releases up to 0.9.0 stored it
+                cells.parse_categories(cells.escape_category_path(text)),
             )
+            return text in _MAGENTO_KINDS or [*old.categories] in readings
         return bool(cells.strip_markup(woocommerce.unescape(part, text)) == getattr(old, part))
 
     def _is_outranked(self, part: str, is_filled: bool) -> bool:

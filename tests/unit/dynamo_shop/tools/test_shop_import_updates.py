@@ -370,3 +370,12 @@ async def test_a_name_that_ends_with_an_option_survives_a_repeat(merchant: Merch
     lines = f"{SHOPIFY},Option2 Name,Option2 Value", "coat,Coat in Red,Size,40,C,5,Color,Red"
     await merchant.load(*lines)
     assert (await merchant.load(*lines)).counts == {"unchanged": 1}
+
+
+async def test_an_unchanged_magento_cell_keeps_categories_without_paths(merchant: Merchant) -> None:
+    """Release 0.9.0 stored no paths."""
+    names = ["men", "tops", "women", "sale"]
+    await merchant.load("sku,name,price,categories", f'tee,Tee,5,"{", ".join(names)}"')
+    cell = "Default Category/Men/Tops,Default Category/Women/Sale"
+    await merchant.load("sku,categories", f'tee,"{cell}"')
+    assert (await merchant.read())["tee"].product.categories == names
