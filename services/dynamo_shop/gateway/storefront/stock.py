@@ -21,6 +21,9 @@ from dynamo_shop.util.concurrency import for_each, split_batches
 LOOKUP_CONCURRENCY = 8
 STOCK_BATCH_SIZE = 500
 """The limit of GetAvailability."""
+SEARCH_SHARE = 0.5
+"""Of an optional part's time. Raising it leaves less for asking the catalog and the sellers
+instead; lowering it does that more often, which costs requests."""
 
 
 class _Alternatives(NamedTuple):
@@ -100,8 +103,9 @@ async def _find_alternatives(
 ) -> _Alternatives:
     """Also read the variants' stock. Without search, this costs requests for each product."""
     ids = {each.product_id for each in products}
-    indexed = await view.attempt(
-        view.visit.call("search.ListAlternatives", product_ids=ids, with_variants=with_variants)
+    indexed = await view.optional(
+        view.visit.call("search.ListAlternatives", product_ids=ids, with_variants=with_variants),
+        share=SEARCH_SHARE,
     )
     if indexed is None:
         group_ids = {each.group_id for each in products if each.group_id and with_variants}

@@ -148,10 +148,11 @@ class View:
             return await work
         return None
 
-    async def optional(self, work: Awaitable[T]) -> T | None:
-        """Like `attempt`, with a short deadline."""
+    async def optional(self, work: Awaitable[T], *, share: float = 1) -> T | None:
+        """Like `attempt`, with a short deadline. `share` shortens it for one step of a part."""
+        timeout_ms = share * self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS)
         with suppress(TimeoutError):
-            async with asyncio.timeout(self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS) / 1000):
+            async with asyncio.timeout(timeout_ms / 1000):
                 return await self.attempt(work)
         return None
 

@@ -1,5 +1,6 @@
 """One item without a quorum spoils no page, and sold-out tiles still know sellers' offers."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,10 @@ from timing.virtual_loop import passing, run_virtually
 
 from dynamo_protos.shop.catalog_pb2 import Product
 from dynamo_shop.domain.products.offers import build_offer_id
+from dynamo_shop.runtime.calls import read_rpc
 from dynamo_shop.services.search.index import ProductIndex
+from dynamo_shop.services.search.servicer import SearchService
+from dynamo_shop.services.shipping.servicer import ShippingService
 
 pytestmark = pytest.mark.slow
 
@@ -23,6 +27,11 @@ def make_unreadable(shop: Any, table: str, *keys: str) -> None:
 async def sell_out(shop: Any, *ids: str) -> None:
     for id in ids:
         await shop.call("inventory.Adjust", product_id=id, difference=-999, request_id="gone")
+
+
+@read_rpc
+async def hang(service: Any, request: Any, timeout_ms: float) -> Any:
+    await asyncio.Event().wait()
 
 
 def test_a_product_is_sold_out_whatever_becomes_of_the_others(tmp_path: Path) -> None:
@@ -38,6 +47,32 @@ def test_a_product_is_sold_out_whatever_becomes_of_the_others(tmp_path: Path) ->
             assert "Tee 2 $5.00 Sold out" in page.text
             assert "Tee 1 $5.00 Sold out" not in page.text
 
+    run_virtually(run())
+
+
+def test_variants_are_sold_out_while_search_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger") as shop:
+            await stock_shirts(shop, groups=1, variants=3, categories=1)
+            await sell_out(shop, "tee0-1")
+            assert "Size 0 1 sold out 2" in (await Shopper(shop).open("/product/tee0-0")).text
+
+    monkeypatch.setattr(SearchService, "ListAlternatives", hang)
+    run_virtually(run())
+
+
+def test_staff_download_orders_while_the_time_zone_cannot_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger") as shop:
+            sam = await Shopper(shop).register("sam", "staff")
+            await passing(70)
+            assert (await sam.client.get("/staff/orders.csv")).status_code == 200
+
+    monkeypatch.setattr(ShippingService, "GetRates", hang)
     run_virtually(run())
 
 

@@ -66,7 +66,7 @@ async def download_orders(view: View) -> Response:
     search, token, text = Form(view.query.multi_items()), "", io.StringIO()
     rows = csv.writer(text, quoting=csv.QUOTE_ALL)  # some locales split unquoted cells at `;`
     rows.writerow(ORDER_COLUMNS)
-    zone = await choose_time_zone(view)
+    zone = await view.attempt(choose_time_zone(view)) or view.time_zone
     unpaid = await _find_unpaid_cancellations(view)
     for _ in range(DOWNLOAD_PAGES_MAX):
         page = await _search(view, search, DOWNLOAD_PAGE_ORDERS, token)
