@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from datetime import UTC
 from functools import partial
 from importlib.util import find_spec
 from itertools import islice
@@ -116,12 +117,12 @@ def import_products(
     )
     needs_defaults = not (currency and timezone) and (compare or not dry_run)
     if needs_defaults and file.is_file() and file.stat().st_size > REREAD_BYTES:
-        options = asyncio.run(_add_shop_defaults(options, address))
+        options = asyncio.run(_add_shop_defaults(options, address, with_time_zone=not timezone))
         needs_defaults = False
     contents = read_product_file(file, currency, encoding, options)
     has_dates = not timezone and not contents.columns.titles.keys().isdisjoint(PERIOD)
     if needs_defaults and contents.products and (skip_invalid or not contents.problems):
-        options = asyncio.run(_add_shop_defaults(options, address))
+        options = asyncio.run(_add_shop_defaults(options, address, with_time_zone=has_dates))
         has_other_currency = not currency and options.shop_currency != SAMPLE_CURRENCY
         if has_other_currency or (has_dates and str(options.shop_time_zone) != "UTC"):
             contents = read_product_file(file, currency, encoding, options)
@@ -287,7 +288,11 @@ async def _load(
 async def _read_catalog(address: str) -> CatalogExport:
     await _ask_shop(address)
     async with Peers(address) as peers:
-        export = CatalogExport(peers, await load_time_zone(peers, TIMEOUT_MS))
+        try:
+            zone = await load_time_zone(peers, TIMEOUT_MS)
+        except PeerFailed:
+            zone = UTC  # every exported time has its offset
+        export = CatalogExport(peers, zone)
         try:
             await export.read()
         except sqlite3.OperationalError as error:
@@ -298,11 +303,14 @@ async def _read_catalog(address: str) -> CatalogExport:
         return export
 
 
-async def _add_shop_defaults(options: ReadOptions, address: str) -> ReadOptions:
-    code = (await _ask_shop(address)).shop_currency_code
+async def _add_shop_defaults(
+    options: ReadOptions, address: str, *, with_time_zone: bool
+) -> ReadOptions:
+    options = replace(options, shop_currency=(await _ask_shop(address)).shop_currency_code)
+    if not with_time_zone:
+        return options
     async with Peers(address) as peers:
-        zone = options.timezone or await load_time_zone(peers, TIMEOUT_MS)
-    return replace(options, shop_currency=code, shop_time_zone=zone)
+        return replace(options, shop_time_zone=await load_time_zone(peers, TIMEOUT_MS))
 
 
 async def _ask_shop(address: str) -> ListCurrenciesResponse:

@@ -12,6 +12,7 @@ from shop.server import FakeTables, running_shop
 from typer.testing import CliRunner
 
 from dynamo_shop.cli.commands import app
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.tools.local.seed_data import load_sample_products
 
 EXPORT = (
@@ -125,3 +126,27 @@ async def test_compare_warns_and_writes_nothing(tmp_path: Path) -> None:
     assert "1 updated" in imported.stdout
     for result in (compared, imported):
         assert "line 2: warning" in result.stderr
+
+
+@pytest.mark.slow
+async def test_only_sale_dates_need_the_time_zone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*arguments: object) -> None:
+        raise PeerFailed("UNAVAILABLE", "PEER_DOWN", "shipping is down", unknown=False)
+
+    async def run_command(name: str, file: Path) -> int:
+        arguments = [name, str(file), "--address", f"127.0.0.1:{shop.server.port}"]
+        return (await asyncio.to_thread(CliRunner().invoke, app, arguments)).exit_code
+
+    monkeypatch.setattr("dynamo_shop.cli.catalog.load_time_zone", fail)
+    plain = tmp_path / "plain.csv"
+    plain.write_text("sku,name,price\nmug,Mug,4")
+    dated = tmp_path / "dated.csv"
+    dated.write_text("sku,sale price,date sale price ends\nmug,3,2099-01-31")
+    tables = FakeTables()
+    tables.known.clear()
+    async with running_shop(names=["catalog", "inventory", "currency"], tables=tables) as shop:
+        assert await run_command("import", plain) == 0
+        assert await run_command("export", tmp_path / "export.csv") == 0
+        assert await run_command("import", dated) != 0
