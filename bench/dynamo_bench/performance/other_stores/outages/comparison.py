@@ -103,7 +103,7 @@ async def count_successes(
 async def _load(variant: Variant, count: int) -> list[bytes]:
     """Return the keys, which include the variant's name because variants may share a key space."""
     keys = [f"{variant.name} {number}".encode() for number in range(count)]
-    loaded = await _call_all(lambda key: variant.load(key, _build_value(key)), keys)
+    loaded = await _call_all(variant, lambda key: variant.load(key, _build_value(key)), keys)
     if len(loaded) < count:
         raise CannotMeasure(f"{variant.name} stored {len(loaded)} of {count} items while healthy")
     return keys
@@ -111,19 +111,21 @@ async def _load(variant: Variant, count: int) -> list[bytes]:
 
 async def _count(variant: Variant, keys: Sequence[bytes]) -> Counts:
     """The puts come last, because they would leave a value for the other calls to read."""
-    values = await _call_all(variant.get, keys)
+    values = await _call_all(variant, variant.get, keys)
     right = sum(value == _build_value(key) for key, value in values.items())
-    updated = await _call_all(lambda key: variant.update(key, b"updated"), keys)
-    written = await _call_all(lambda key: variant.put(key, b"put"), keys)
+    updated = await _call_all(variant, lambda key: variant.update(key, b"updated"), keys)
+    written = await _call_all(variant, lambda key: variant.put(key, b"put"), keys)
     return Counts(len(keys), right, len(values) - right, len(updated), len(written))
 
 
-async def _call_all(call: Callable[[bytes], Awaitable[T]], keys: Sequence[bytes]) -> dict[bytes, T]:
+async def _call_all(
+    variant: Variant, call: Callable[[bytes], Awaitable[T]], keys: Sequence[bytes]
+) -> dict[bytes, T]:
     """Return the results of the calls that succeed within ATTEMPTS."""
     results: dict[bytes, T] = {}
 
     async def attempt(key: bytes) -> None:
-        with suppress(Exception):  # each client library has its own error types
+        with suppress(TimeoutError, *variant.errors):
             results[key] = await asyncio.wait_for(call(key), TIMEOUT_S)
 
     await for_each(keys, attempt, in_flight=IN_FLIGHT)

@@ -16,7 +16,7 @@ import grpc
 
 from dynamo_bench.harness.nodes import NodeGroup
 from dynamo_bench.performance.other_stores.adapter import TIMEOUT_S, import_client, wait_ready
-from dynamo_bench.performance.other_stores.redis import REPLICAS, write_and_wait
+from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated, write_and_wait
 from dynamo_bench.performance.other_stores.servers.tuned import (
     ETCD_TUNING,
     REDIS_TUNING,
@@ -27,7 +27,7 @@ from dynamo_bench.performance.other_stores.servers.tuned import (
     start_tuned_redis,
     wait_for_first_leader,
 )
-from dynamo_client import RAW, Database, connect
+from dynamo_client import RAW, Database, DynamoError, connect
 
 CHANNEL_OPTIONS = (("grpc.enable_http_proxy", 0),)
 REQUIRE_LEADER = (("hasleader", "true"),)
@@ -48,6 +48,8 @@ class Variant(NamedTuple):
     update: Write
     """Reads an item, and then writes it."""
     put: Write
+    errors: tuple[type[Exception], ...]
+    """What a failed call raises. Any other error ends the benchmark instead of being counted."""
 
 
 class OutageStore(NamedTuple):
@@ -143,6 +145,7 @@ def _open_table(db: Database, name: str) -> Variant:
         get=get,
         update=lambda key, value: table.update(key, lambda _: value),
         put=table.put,
+        errors=(DynamoError,),
     )
 
 
@@ -174,6 +177,7 @@ async def open_etcd(stack: AsyncExitStack, directory: Path, hosts: Hosts, down: 
         get=read_linearizably,
         update=partial(_update, read_linearizably, put),
         put=put,
+        errors=(grpc.RpcError,),
     )
     serializable = linearizable._replace(
         name=f"etcd {servers.version}, serializable reads",
@@ -224,6 +228,7 @@ async def open_redis(
         get=get,
         update=partial(_update, get, put),
         put=put,
+        errors=(redis.RedisError, NotReplicated),
     )
     if spares_primary:
         variant = variant._replace(

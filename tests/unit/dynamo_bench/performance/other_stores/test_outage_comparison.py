@@ -40,14 +40,14 @@ async def test_only_the_right_value_and_an_acknowledged_write_count(
         await get(key)
         await put(key, value)
 
-    variant = Variant("fake", "", "", put, get, update, put)
+    variant = Variant("fake", "", "", put, get, update, put, (ConnectionError,))
     store = OutageStore([variant], [], lambda: get(b""))
     counts = await comparison.count_successes(store, 10, begin_outage)
     assert counts == [comparison.Counts(items=10, reads=7, wrong_reads=2, updates=9, puts=10)]
 
 
 def test_a_single_failure_is_not_rounded_away() -> None:
-    variant = Variant("fake", "", "", None, None, None, None)
+    variant = Variant("fake", "", "", None, None, None, None, ())
     counts = comparison.Counts(items=1000, reads=999, wrong_reads=0, updates=0, puts=1000)
     shares, _ = report.build_tables([comparison.OutageResult(2, variant, counts)])
     assert shares.rows == [["fake", None, "99 / 0 / 100", None]]
