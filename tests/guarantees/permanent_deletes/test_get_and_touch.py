@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from clusters.disk_cluster import CART, SESSION, DiskCluster, done, small
 
-from dynamo.errors import Code
+from dynamo.errors import UNREACHABLE, Code
 from dynamo.messages.kv import REPLICA_STORED, ReplicaPut, ReplicaStored, failure_of
 from dynamo.messages.ttl import GET_AND_TOUCH, GetAndTouch
 
@@ -172,3 +172,14 @@ def test_a_lower_w_still_reads_a_quorum():
 @pytest.mark.parametrize("quorums", [{"r": 4}, {"r": -1}, {"w": 4}])
 def test_an_invalid_quorum_is_refused(quorums):
     assert failure_of(Cluster().get_and_touch(**quorums)).code == Code.INVALID_QUORUM
+
+
+def test_a_failure_names_an_owner_that_had_no_link_when_the_copy_was_sent():
+    cluster = Cluster()
+    cluster.write(b"v")
+    cluster.crash("n3")
+    cluster.hold("n1", "n2")
+    request = cluster.build_request()
+    cluster.ask("n1", request)
+    cluster.pass_ms(1100)
+    assert dict(failure_of(cluster.answers[request.id]).causes)["n3"] == UNREACHABLE
