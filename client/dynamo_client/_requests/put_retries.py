@@ -81,7 +81,7 @@ async def plan_retry(
     if put.ttl_ms < KEEP_MS and is_refused_by_old_node(response):
         left_ms = KEEP_MS - put.ttl_ms - clock.wall_ms(calls.now_ms())
         return anew._replace(ttl_ms=max(left_ms, TTL_MS_MIN))
-    if handle.once and is_transient_overload(response):
+    if handle.once and (is_transient_overload(response) or response.code == Code.DEADLINE_EXCEEDED):
         # Nothing was applied, so the time reserved for learning the outcome is free.
         pause_ms = max(float(response.retry_after_ms), PAUSE_MS)
         if requests.left_ms(put.deadline_ms) > 2 * pause_ms:

@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any
 
 import pytest
-from fakes.cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, silent
+from fakes.cluster import FakeCluster, Rule, fake_cluster, hang_up, lost_answer, refuse, silent
 
+from dynamo.coordination.failures import ARRIVED_LATE
 from dynamo.crdt.entries import CHANGES_MAX
 from dynamo.messages.kv import OUTCOME_REQUEST, PUT
 from dynamo_client import (
@@ -126,6 +127,17 @@ async def test_increment_with_an_unknown_outcome_is_not_resent(
     for node in cluster.nodes.values():
         node.clear()
     assert await db.outcome(unknown.value.operation_id) == "not applied"
+
+
+async def test_increment_that_a_paused_node_refuses_as_late_is_resent(
+    cluster: FakeCluster, db: Database
+) -> None:
+    """The first attempt has only half of the timeout."""
+    for node in cluster.nodes.values():
+        node.rule(PUT, refuse(ARRIVED_LATE), 1)
+    likes = db.table("document").counter("post")
+    await likes.add()
+    assert await likes.get() == 1
 
 
 async def test_invalid_use_fails_before_sending(db: Database) -> None:
