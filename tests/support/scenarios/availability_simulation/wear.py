@@ -101,11 +101,10 @@ class Load:
 
     async def crowd(self, kind: str) -> None:
         verb = self._rng.choice((*SHARED.get(kind, ()), *IN_TURNS.get(kind, ())))
+        name = f"{kind} {verb}"
         turns = DISTANT_TURNS if self._simulation.cluster.config.regions else TURNS
-        size = turns if verb in IN_TURNS.get(kind, ()) else CROWD
-        await asyncio.gather(
-            *(self._send(f"{kind} {verb}", "crowd", WORN_KEY) for _ in range(size))
-        )
+        size = turns if verb in IN_TURNS.get(kind, ()) else CROWD // IDS_PER_WRITE.get(name, 1)
+        await asyncio.gather(*(self._send(name, "crowd", WORN_KEY) for _ in range(size)))
 
     async def full_item(self, kind: str) -> None:
         """Add to the item that `fill` has prepared, or write the largest value."""
