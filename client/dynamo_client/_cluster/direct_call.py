@@ -4,6 +4,7 @@ Invariant: a request that expires (`dynamo.coordination.deadlines`) fails only o
 refuse to start it. The caller's retry and later calls therefore cannot be undone by a late copy.
 """
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from dynamo.errors import Code, Failure, ProtocolViolation
@@ -134,7 +135,7 @@ class DirectCall:
 class WatchedCall(DirectCall):
     """A `DirectCall` that any node could serve, and whose latency says something about its node."""
 
-    __slots__ = ("_may_leave", "_sent_ms")
+    __slots__ = ("_is_failing", "_may_leave", "_sent_ms")
 
     def __init__(
         self,
@@ -145,10 +146,13 @@ class WatchedCall(DirectCall):
         body: tuple[Any, ...],
         *,
         is_repeatable: bool,
+        is_failing: Callable[[Peer], bool],
     ) -> None:
-        """With `is_repeatable` it fails as soon as its node is ejected, to be sent elsewhere."""
+        """With `is_repeatable` it ends as soon as its node is failing, to be sent elsewhere."""
         super().__init__(calls, peer, *kinds, deadline_ms, body, is_repeatable=is_repeatable)
-        self._may_leave, self._sent_ms = is_repeatable and not peer.is_ejected, 0.0
+        self._is_failing = is_failing
+        self._may_leave = is_repeatable and not is_failing(peer)
+        self._sent_ms = 0.0
 
     def advance(self, now_ms: float) -> None:
         self._sent_ms = now_ms
@@ -162,7 +166,7 @@ class WatchedCall(DirectCall):
     def on_timer(self, now_ms: float) -> None:
         if not self._loss:
             self._peer.on_slow(self._peer, now_ms - self._sent_ms)
-        if now_ms >= self.deadline_ms or (self._may_leave and self._peer.is_ejected):
+        if now_ms >= self.deadline_ms or (self._may_leave and self._is_failing(self._peer)):
             super().on_timer(now_ms)
         else:
             self._calls.wake(self, min(now_ms + RECHECK_MS, self.deadline_ms))
