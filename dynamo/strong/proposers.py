@@ -96,6 +96,9 @@ GRAIN_MS = 1.0
 ROUND_MS = 1000.0
 """Timeout of a phase, beyond the round trip to other regions. Raising it lets a lost response block
 an item longer; lowering it causes needless rounds on slow disks."""
+NEW_VOTER_MS = 100.0
+"""The same from when a voter that the phase could not ask has connected. Raising it lets a stalled
+voter block an item that has a healthy quorum; lowering it repeats more rounds after a restart."""
 BACKOFF_MS, BACKOFF_DOUBLINGS = 4.0, 5
 """Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
 more rounds."""
@@ -201,7 +204,7 @@ class Proposer:
         """(promised next ballot, accepted ballot) of the last round won, by item."""
         self._prepared_absent: OrderedDict[ItemKey, WriteRound] = OrderedDict()
         """Rounds of absent items that have their promises, and await a request."""
-        self._unlinked: set[NodeId] = set()
+        self._linked: set[NodeId] = set()
         self._local = frozenset([state.me])
         self._voter_sets: dict[tuple[PartitionId, tuple[int, int], int], VoterSet] = {}
         self._large_bytes = 0
@@ -369,15 +372,22 @@ class Proposer:
         self._requeue(item)
         return self._retry_round(item, item.round, now_ms)
 
-    def follow_links(self, up: set[NodeId]) -> None:
-        """Drop the cached promises when a peer returns: it may have lost its vote for a rival."""
-        if self._unlinked and not self._unlinked.isdisjoint(up):
-            self._unlinked -= up
-            self._prepared.clear()
-            self._prepared_absent.clear()
+    def follow_links(self, up: set[NodeId], now_ms: float) -> None:
+        """Handle the peers that have connected since the last call."""
+        if up <= self._linked:
+            return
+        connected = up - self._linked
+        self._linked |= connected
+        # Such a peer may have lost its vote for a rival.
+        self._prepared.clear()
+        self._prepared_absent.clear()
+        due_ms = now_ms + NEW_VOTER_MS + self._round_trips.longest_ms
+        for id, item in self._by_request_id.items():
+            if item.round is not None and not connected.isdisjoint(item.round.against):
+                self._phase_timers.add(due_ms, id)
 
     def on_link_lost(self, node: NodeId, now_ms: float) -> list[Effect]:
-        self._unlinked.add(node)
+        self._linked.discard(node)
         effects: list[Effect] = []
         for id in list(self._by_request_id):
             effects += self.refused(node, id, "link lost", now_ms)

@@ -183,7 +183,7 @@ class StrongCoordinator(Component):
         return otherwise(source, response, now)
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
-        self._proposer.follow_links(up)
+        self._proposer.follow_links(up, now_ms)
         effects = self._versions.advance(up, now_ms)
         for request in self._request_timers.due(now_ms):
             effects += self._expire(request, now_ms)

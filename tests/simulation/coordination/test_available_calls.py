@@ -66,9 +66,11 @@ def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
 
 
 @pytest.mark.slow
-def test_a_table_lookup_asks_a_node_that_connects_while_it_waits_for_a_paused_one():
-    plan = draw_plan(991093)
-    AvailabilityScenario(991093, plan=plan._replace(pressures=())).run()
+@pytest.mark.parametrize(
+    "seed", [991093, 1002658, 1002739], ids=["table lookup", "transaction", "strong round"]
+)
+def test_a_node_that_has_just_returned_replaces_a_paused_one(seed):
+    AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
 
 
 @pytest.mark.slow
