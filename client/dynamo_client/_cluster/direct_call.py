@@ -135,7 +135,7 @@ class DirectCall:
 class WatchedCall(DirectCall):
     """A `DirectCall` that any node could serve, and whose latency says something about its node."""
 
-    __slots__ = ("_is_failing", "_may_leave", "_sent_ms")
+    __slots__ = ("_is_failing", "_may_leave", "_sent_ms", "_was_failing")
 
     def __init__(
         self,
@@ -148,10 +148,11 @@ class WatchedCall(DirectCall):
         is_repeatable: bool,
         is_failing: Callable[[Peer], bool],
     ) -> None:
-        """With `is_repeatable` it ends as soon as its node is failing, to be sent elsewhere."""
+        """With `is_repeatable` it ends when its node starts failing or is ejected, to be resent."""
         super().__init__(calls, peer, *kinds, deadline_ms, body, is_repeatable=is_repeatable)
         self._is_failing = is_failing
-        self._may_leave = is_repeatable and not is_failing(peer)
+        self._was_failing = is_failing(peer)
+        self._may_leave = is_repeatable and not peer.is_ejected
         self._sent_ms = 0.0
 
     def advance(self, now_ms: float) -> None:
@@ -166,7 +167,10 @@ class WatchedCall(DirectCall):
     def on_timer(self, now_ms: float) -> None:
         if not self._loss:
             self._peer.on_slow(self._peer, now_ms - self._sent_ms)
-        if now_ms >= self.deadline_ms or (self._may_leave and self._is_failing(self._peer)):
+        if now_ms >= self.deadline_ms or (self._may_leave and self._has_node_worsened()):
             super().on_timer(now_ms)
         else:
             self._calls.wake(self, min(now_ms + RECHECK_MS, self.deadline_ms))
+
+    def _has_node_worsened(self) -> bool:
+        return self._peer.is_ejected if self._was_failing else self._is_failing(self._peer)
