@@ -6,6 +6,7 @@ import sqlite3
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC
 from functools import partial
@@ -39,7 +40,6 @@ from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.images import copy_images
 from dynamo_shop.tools.importer.loading import TIMEOUT_MS, ProductLoader, check_problems
 from dynamo_shop.tools.importer.options import ReadOptions
-from dynamo_shop.tools.importer.prices import PERIOD
 from dynamo_shop.tools.importer.progress import Progress
 
 SHOWN_PROBLEMS = 100
@@ -117,14 +117,17 @@ def import_products(
     )
     needs_defaults = not (currency and timezone) and (compare or not dry_run)
     if needs_defaults and file.is_file() and file.stat().st_size > REREAD_BYTES:
-        options = asyncio.run(_add_shop_defaults(options, address, with_time_zone=not timezone))
-        needs_defaults = False
+        options = asyncio.run(_add_shop_currency(options, address))
+        with suppress(PeerFailed):  # Only the contents show whether the time zone is needed.
+            options = asyncio.run(_add_shop_time_zone(options, address))
+            needs_defaults = False
     contents = read_product_file(file, currency, encoding, options)
-    has_dates = not timezone and not contents.columns.titles.keys().isdisjoint(PERIOD)
     if needs_defaults and contents.products and (skip_invalid or not contents.problems):
-        options = asyncio.run(_add_shop_defaults(options, address, with_time_zone=has_dates))
+        options = asyncio.run(_add_shop_currency(options, address))
+        if contents.has_local_dates:
+            options = asyncio.run(_add_shop_time_zone(options, address))
         has_other_currency = not currency and options.shop_currency != SAMPLE_CURRENCY
-        if has_other_currency or (has_dates and str(options.shop_time_zone) != "UTC"):
+        if has_other_currency or str(options.shop_time_zone) != "UTC":
             contents = read_product_file(file, currency, encoding, options)
     _report(file, contents.notes, contents.problems)
     check_problems(len(contents.problems), skip_invalid)
@@ -303,11 +306,12 @@ async def _read_catalog(address: str) -> CatalogExport:
         return export
 
 
-async def _add_shop_defaults(
-    options: ReadOptions, address: str, *, with_time_zone: bool
-) -> ReadOptions:
-    options = replace(options, shop_currency=(await _ask_shop(address)).shop_currency_code)
-    if not with_time_zone:
+async def _add_shop_currency(options: ReadOptions, address: str) -> ReadOptions:
+    return replace(options, shop_currency=(await _ask_shop(address)).shop_currency_code)
+
+
+async def _add_shop_time_zone(options: ReadOptions, address: str) -> ReadOptions:
+    if options.timezone:
         return options
     async with Peers(address) as peers:
         return replace(options, shop_time_zone=await load_time_zone(peers, TIMEOUT_MS))

@@ -60,6 +60,8 @@ class FileContents:
     """Assumptions that the user should know about."""
     has_exact_ids: bool = False
     """Whether similar ids are known to be different products, as on invoices."""
+    has_local_dates: bool = False
+    """Whether any row, even an invalid one, has a sale date without an offset."""
 
     def add(self, stocked: StockedProduct, origin: Origin) -> None:
         self.products.append(stocked)

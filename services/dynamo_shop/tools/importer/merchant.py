@@ -24,7 +24,7 @@ from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.platforms import woocommerce
 from dynamo_shop.tools.importer.price_notes import FREE_WARNING
-from dynamo_shop.tools.importer.prices import PriceParser
+from dynamo_shop.tools.importer.prices import PriceParser, has_local_date
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 from dynamo_shop.tools.importer.totals import is_total
@@ -88,6 +88,7 @@ class _ProductBuilder:
         contents, withdrawn = self._contents, Spool[Origin]()
         invalid, problems = SpooledDict[None](), SpooledDict[None]()
         for row in self._options.progress.track("products checked", self._rows.resolve()):
+            contents.has_local_dates |= has_local_date(row)
             if row.parent_sku:
                 field = "kind" if self._columns.platform == "magento" else "type"
                 contents.non_products[cells.spell_id(row.parent_sku)] = (field,)
@@ -267,7 +268,7 @@ class _ProductBuilder:
         if self._prices.has_assumed_currency:
             code = self._options.shop_currency or "USD"
             notes.append(f"prices without a currency are in {code}; pass --currency to change it")
-        if contents.price_changes and not self._options.timezone:
+        if contents.price_changes and contents.has_local_dates and not self._options.timezone:
             assumed = f"sale dates without an offset are in {self._options.shop_time_zone}"
             notes.append(f"{assumed}; pass --timezone to change it")
         return notes

@@ -247,6 +247,14 @@ class PriceParser:
         return moment.replace(tzinfo=self._options.timezone or self._options.shop_time_zone)
 
 
+def has_local_date(row: Row) -> bool:
+    """Return whether the row's sale has a start or end without an offset."""
+    moments = [row.cells[field] for field in ("sale start", "sale end") if field in row.cells]
+    if "sale period" in row.cells:
+        moments += row.cells["sale period"].split("/")
+    return not all(_OFFSET.search(moment.strip()) for moment in moments)
+
+
 def _check_kept_sale(sale: Money, regular: Money) -> None:
     if sale.currency_code != regular.currency_code or sale >= regular:
         problem = f"it is not above the sale price of {sale.rounded().amount} {sale.currency_code}"

@@ -129,8 +129,9 @@ async def test_compare_warns_and_writes_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_only_sale_dates_need_the_time_zone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("reread_bytes", [100_000, 0], ids=["small", "large"])
+async def test_only_sale_dates_without_an_offset_need_the_time_zone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reread_bytes: int
 ) -> None:
     async def fail(*arguments: object) -> None:
         raise PeerFailed("UNAVAILABLE", "PEER_DOWN", "shipping is down", unknown=False)
@@ -140,13 +141,18 @@ async def test_only_sale_dates_need_the_time_zone(
         return (await asyncio.to_thread(CliRunner().invoke, app, arguments)).exit_code
 
     monkeypatch.setattr("dynamo_shop.cli.catalog.load_time_zone", fail)
+    monkeypatch.setattr("dynamo_shop.cli.catalog.REREAD_BYTES", reread_bytes)
     plain = tmp_path / "plain.csv"
     plain.write_text("sku,name,price\nmug,Mug,4")
     dated = tmp_path / "dated.csv"
-    dated.write_text("sku,sale price,date sale price ends\nmug,3,2099-01-31")
+    dated.write_text("sku,price,sale price,date sale price ends\nmug,4,3,2099-01-31")
+    with_offset = tmp_path / "with_offset.csv"
+    with_offset.write_text(f"{dated.read_text()}T00:00:00+01:00")
     tables = FakeTables()
     tables.known.clear()
     async with running_shop(names=["catalog", "inventory", "currency"], tables=tables) as shop:
         assert await run_command("import", plain) == 0
+        assert await run_command("import", with_offset) == 0
         assert await run_command("export", tmp_path / "export.csv") == 0
+        assert await run_command("import", tmp_path / "export.csv") == 0
         assert await run_command("import", dated) != 0
