@@ -6,7 +6,6 @@ therefore wins. A write leaves the buffer only when it has succeeded or has been
 
 import asyncio
 import logging
-import sys
 from collections.abc import Sequence
 from functools import partial
 from types import TracebackType
@@ -24,11 +23,11 @@ BUFFERED_WRITES_MAX, BUFFERED_BYTES_MAX = 500, 4 << 20
 """When a batch is sent. Raising them saves round trips; lowering them saves memory."""
 
 _GREEN_INTERRUPTS = {
-    "greenlet": "GreenletExit",
-    "gevent.timeout": "Timeout",
-    "eventlet.timeout": "Timeout",
+    ("greenlet", "GreenletExit"),
+    ("gevent.timeout", "Timeout"),
+    ("eventlet.timeout", "Timeout"),
 }
-"""The exceptions that cancel a green thread, by module."""
+"""The exceptions that cancel a green thread, by name because their packages are optional."""
 
 
 class WritesFailed(DynamoError):
@@ -142,12 +141,8 @@ class BatchWriter(Generic[V]):
 
 def is_interrupt(error: BaseException | None) -> bool:
     """Return whether the error asks the program to stop without further waiting."""
-    green = [
-        getattr(sys.modules[module], name)
-        for module, name in _GREEN_INTERRUPTS.items()
-        if sys.modules.get(module)
-    ]
-    interrupts = KeyboardInterrupt, asyncio.CancelledError, *green
     if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(interrupts) is not None
-    return isinstance(error, interrupts)
+        return any(map(is_interrupt, error.exceptions))
+    names = {(kind.__module__, kind.__name__) for kind in type(error).__mro__}
+    is_green = not names.isdisjoint(_GREEN_INTERRUPTS)
+    return is_green or isinstance(error, KeyboardInterrupt | asyncio.CancelledError)

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -186,6 +187,15 @@ def test_a_green_threads_timeout_or_kill_is_a_cancellation(seeds: str, db: Any) 
     result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
     assert result.stderr.count("last 1 writes") == 3
     assert not db.strong("ledger").get("green").found
+
+
+def test_the_rest_is_sent_while_another_thread_imports_greenlet(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "greenlet", ModuleType("greenlet"))
+    with db.strong("ledger").batch_writer() as writer:
+        writer.put("importing", 1)
+    assert db.strong("ledger").get("importing").found
 
 
 def load(table: Any, key: str) -> Generator[None, None, None]:
