@@ -97,8 +97,8 @@ ROUND_MS = 1000.0
 """Timeout of a phase, beyond the round trip to other regions. Raising it lets a lost response block
 an item longer; lowering it causes needless rounds on slow disks."""
 NEW_VOTER_MS = 100.0
-"""The same from when a voter that the phase could not ask has connected. Raising it lets a stalled
-voter block an item that has a healthy quorum; lowering it repeats more rounds after a restart."""
+"""How much longer a phase waits once a voter that was unreachable has connected. Raising it lets a
+stalled voter block a healthy quorum; lowering it repeats more rounds after a restart."""
 BACKOFF_MS, BACKOFF_DOUBLINGS = 4.0, 5
 """Base of the backoff after a rejected ballot. Raising it slows contended items; lowering it wastes
 more rounds."""

@@ -29,7 +29,7 @@ class ForcePreview(NamedTuple):
     notes: list[str]
     """The effects as text, and warnings."""
     endangered_streams: list[str]
-    """Of the tables without `effects`."""
+    """The tables whose change streams may end, apart from those that have `effects`."""
 
 
 async def preview_force(

@@ -22,8 +22,8 @@ LOOKUP_CONCURRENCY = 8
 STOCK_BATCH_SIZE = 500
 """The limit of GetAvailability."""
 SEARCH_SHARE = 0.5
-"""Of an optional part's time. Raising it leaves less for asking the catalog and the sellers
-instead; lowering it does that more often, which costs requests."""
+"""The share of an optional part's timeout that search may take. Raising it leaves less time to ask
+the catalog and the sellers instead; lowering it asks them more often, which costs requests."""
 
 
 class _Alternatives(NamedTuple):
