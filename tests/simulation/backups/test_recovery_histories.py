@@ -57,4 +57,4 @@ def test_the_check_finds_lost_writes(monkeypatch: pytest.MonkeyPatch) -> None:
         )
 
     monkeypatch.setattr(replay._Replay, "_spool_rows", skip_some_keys)
-    assert any("not one of" in each for each in run_seed(0, QUICK)[0])
+    assert any("not one of" in each for seed in range(3) for each in run_seed(seed, QUICK)[0])

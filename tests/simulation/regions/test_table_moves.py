@@ -6,7 +6,7 @@ from simulator.simulated_regions import MAJORITY, THREE_REGIONS, RegionSimulatio
 from dynamo.config import TableConfig
 from dynamo.membership.reconfiguration import change
 from dynamo.model.types import TableId
-from dynamo.repair.handoff import transfers
+from dynamo.repair.handoff import copy_plan, transfers
 from dynamo.strong.catch_up import RegisterCatchUp
 from dynamo_client import Database, InvalidRequest
 from dynamo_client.cli.table_move import alter_in_steps
@@ -121,7 +121,7 @@ def test_a_strong_table_that_shrinks_keeps_what_the_leaving_regions_decided() ->
 
 @pytest.mark.long
 def test_it_would_not_if_only_new_owners_copied(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in change, transfers:
+    for module in change, copy_plan, transfers:
         monkeypatch.setattr(
             module, "must_copy", lambda node, old, new, *_: node in new and node not in old
         )
