@@ -51,7 +51,8 @@ leaves a recovered node idle longer; lowering them lets a lossy one return by ch
 RELAPSE_MS: Final = 60_000.0
 """An ejection within this time of the node's last return is a relapse."""
 PASSES_TO_YIELD: Final = 10
-"""After so many good probes, an ejected node returns early if another one must take its place."""
+"""After so many good probes, an ejected node returns early if another one must take its place.
+One is enough if the other node has a lasting fault."""
 WATCHED_MAX: Final = 16
 """Nodes that are watched but not ejected. Further ones wait for their next slow request."""
 
@@ -241,8 +242,9 @@ class OutlierDetector:
         others = {each for each in members if node_of(each) != node_of(slow)}
         if others and others.isdisjoint(self.ejected):
             return True
+        passes_min = 1 if self.keeps_failing(slow) else PASSES_TO_YIELD
         for node, watch in self._watches.items():
-            is_recovering = watch.passes >= PASSES_TO_YIELD
+            is_recovering = watch.passes >= passes_min
             if node in self.ejected and (is_recovering or not self._candidates.is_linked(node)):
                 self._trust(node, now_ms)
                 return True

@@ -4,7 +4,6 @@ Invariant: a request that expires (`dynamo.coordination.deadlines`) fails only o
 refuse to start it. The caller's retry and later calls therefore cannot be undone by a late copy.
 """
 
-from collections.abc import Callable
 from typing import Any, Final
 
 from dynamo.errors import Code, Failure, ProtocolViolation
@@ -135,7 +134,7 @@ class DirectCall:
 class WatchedCall(DirectCall):
     """A `DirectCall` that any node could serve, and whose latency says something about its node."""
 
-    __slots__ = ("_is_failing", "_may_leave", "_sent_ms", "_was_failing")
+    __slots__ = ("_may_leave", "_sent_ms")
 
     def __init__(
         self,
@@ -146,14 +145,10 @@ class WatchedCall(DirectCall):
         body: tuple[Any, ...],
         *,
         is_repeatable: bool,
-        is_failing: Callable[[Peer], bool],
     ) -> None:
-        """With `is_repeatable` it ends when its node starts failing or is ejected, to be resent."""
+        """With `is_repeatable` it fails as soon as its node is ejected, to be sent elsewhere."""
         super().__init__(calls, peer, *kinds, deadline_ms, body, is_repeatable=is_repeatable)
-        self._is_failing = is_failing
-        self._was_failing = is_failing(peer)
-        self._may_leave = is_repeatable and not peer.is_ejected
-        self._sent_ms = 0.0
+        self._may_leave, self._sent_ms = is_repeatable and not peer.is_ejected, 0.0
 
     def advance(self, now_ms: float) -> None:
         self._sent_ms = now_ms
@@ -167,10 +162,7 @@ class WatchedCall(DirectCall):
     def on_timer(self, now_ms: float) -> None:
         if not self._loss:
             self._peer.on_slow(self._peer, now_ms - self._sent_ms)
-        if now_ms >= self.deadline_ms or (self._may_leave and self._has_node_worsened()):
+        if now_ms >= self.deadline_ms or (self._may_leave and self._peer.is_ejected):
             super().on_timer(now_ms)
         else:
             self._calls.wake(self, min(now_ms + RECHECK_MS, self.deadline_ms))
-
-    def _has_node_worsened(self) -> bool:
-        return self._peer.is_ejected if self._was_failing else self._is_failing(self._peer)

@@ -62,10 +62,6 @@ class SlowNodeMonitor:
             self.close()
             self._timer = self._loop.call_soon(self._advance)
 
-    def is_failing(self, peer: Peer) -> bool:
-        """Return whether the node is ejected, or would be if too many others were not."""
-        return peer.is_ejected or self._detector.keeps_failing(peer.node)
-
     def has_lasting_fault(self, peer: Peer) -> bool:
         """Return whether other clients have probably ejected the node too."""
         return peer.is_ejected and (

@@ -64,7 +64,7 @@ class NodeTransport:
     async def call(self, request: requests.Request, reply_type: Any, deadline_ms: float) -> Any:
         """Return the reply. Another node is tried unless the request may have changed something.
 
-        A write with a token raises OutcomeUnknown as soon as its node is failing, to be repeated.
+        A write with a token raises OutcomeUnknown as soon as its node is ejected, to be repeated.
         """
         calls, body = self._router.calls, pack_request(request)
         calls.require_usable()
@@ -125,15 +125,7 @@ class NodeTransport:
                 calls, peer, *kinds, until_ms, fields, waits, is_repeatable=is_repeatable
             )
         else:
-            call = WatchedCall(
-                calls,
-                peer,
-                kinds,
-                until_ms,
-                fields,
-                is_repeatable=is_repeatable,
-                is_failing=self._router.slow_nodes.is_failing,
-            )
+            call = WatchedCall(calls, peer, kinds, until_ms, fields, is_repeatable=is_repeatable)
         response = await calls.run(call, now_ms, ahead=True)
         if isinstance(response, Failure):
             is_lost = link is not None and (not link.is_open or calls.now_ms() >= until_ms)

@@ -67,9 +67,11 @@ def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [991093, 1002658, 1002739], ids=["table lookup", "transaction", "strong round"]
+    "seed",
+    [991093, 1002658, 1002739, 1011349],
+    ids=["table lookup", "transaction", "strong round", "hot item"],
 )
-def test_a_node_that_has_just_returned_replaces_a_paused_one(seed):
+def test_a_node_that_has_just_returned_replaces_a_stalled_one(seed):
     AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
 
 

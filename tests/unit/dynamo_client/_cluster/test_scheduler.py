@@ -8,8 +8,7 @@ import pytest
 from dynamo.errors import Code
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo_client._cluster.calls import Calls
-from dynamo_client._cluster.direct_call import DirectCall, WatchedCall
-from dynamo_client._cluster.peer import Peer
+from dynamo_client._cluster.direct_call import DirectCall
 
 
 class ManualScheduler:
@@ -51,41 +50,3 @@ def test_call_completes_without_an_event_loop(responds):
         assert call.future.result(0).code is Code.DEADLINE_EXCEEDED
         assert calls.now_ms() >= 1500
     assert calls.in_flight == 0
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "leaves"),
-    [
-        ("healthy", "healthy", False),
-        ("healthy", "failing", True),
-        ("healthy", "ejected", True),
-        ("failing", "failing", False),
-        ("failing", "ejected", True),
-        ("ejected", "failing", False),
-        ("ejected", "ejected", False),
-    ],
-)
-def test_a_repeatable_call_leaves_a_node_that_gets_worse(before, after, leaves):
-    scheduler = ManualScheduler()
-    calls = Calls(scheduler)
-    calls.require_usable()
-    peer = Peer("n1")
-    peer.link = SimpleNamespace(send=lambda request: None)
-    peer.on_slow = lambda peer, waited_ms: None
-    peer.is_ejected = before == "ejected"
-    health = before
-    call = WatchedCall(
-        calls,
-        peer,
-        (STATUS_REQUEST, STATUS_RESPONSE),
-        deadline_ms=9000.0,
-        body=(),
-        is_repeatable=True,
-        is_failing=lambda peer: health != "healthy",
-    )
-    calls.begin(call, calls.now_ms())
-    peer.is_ejected = after == "ejected"
-    health = after
-    while not call.future.done():
-        scheduler.run_next()
-    assert (calls.now_ms() < 9000) == leaves
