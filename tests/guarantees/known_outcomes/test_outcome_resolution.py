@@ -156,7 +156,7 @@ async def test_writes_with_two_nodes_paused_resolve_as_applied(tmp_path: Path) -
     ):
         writes = WriteLog()
         await cluster.freeze("n2", "n3")
-        await writes.write_all(db, "still", 600)
+        await writes.write_all(db, "still", 2000)  # time to fail over from both paused nodes
         assert len(writes.unknown) == WRITES
         operation_id = next(iter(writes.unknown.values()))
         assert await db.outcome(operation_id, timeout_ms=500) == "unknown"
