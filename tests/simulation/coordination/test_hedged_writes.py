@@ -186,7 +186,7 @@ def test_a_stall_of_all_nodes_repeats_nothing() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
-def test_a_brief_stall_repeats_no_more_than_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_brief_stall_repeats_only_the_budget_and_a_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         table, first = db.table("visit"), simulation.cluster.machines[list_owners(db, "visit")[0]]
         first.pause()
@@ -194,7 +194,7 @@ def test_a_brief_stall_repeats_no_more_than_the_budget(monkeypatch: pytest.Monke
         await simulation.passing(50)
         first.resume()
         await stalled
-        assert count_hedges(db) == 5
+        assert count_hedges(db) == 5 + 1, "the budget, and the one probe that an empty one allows"
 
     monkeypatch.setattr(calls, "RETRY_BURST", 5.0)
     Simulation(0, CONFIG).run(scenario)
