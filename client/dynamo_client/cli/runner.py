@@ -110,7 +110,8 @@ def show(context: typer.Context, result: CommandResult) -> None:
         output.print_json(result.json)
     else:
         output.print_text(result.lines, result.notes)
-    sys.stdout.flush()
+    if sys.stdout is not None:
+        sys.stdout.flush()
 
 
 def _read_access_key(file: Path | None) -> str:

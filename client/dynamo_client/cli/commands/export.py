@@ -1,5 +1,6 @@
 """`dynamo export` and `dynamo import`."""
 
+import sys
 from typing import Annotated
 
 import typer
@@ -50,6 +51,8 @@ def export_(
     async def action(db: Database) -> CommandResult:
         if context.obj.json and file == STDIO:
             raise InvalidRequest("--json cannot share stdout with the export; name a file")
+        if file == STDIO and sys.stdout is None:
+            raise InvalidRequest("standard output is closed; pipe or redirect it, or name a file")
         if not await find_model(db, table):
             db.view().table(table)
         progress = Progress(progress_reporter(context), "items")

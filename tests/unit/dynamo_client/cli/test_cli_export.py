@@ -1,6 +1,7 @@
 """`dynamo export` and `import`: file contents, round trips and resuming."""
 
 import json
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 from fakes.cluster import refuse
 from fakes.cluster_thread import ClusterThread, cluster_thread
+from processes.cluster_process import CLIENT_COMMAND
 from typer.testing import CliRunner
 
 from dynamo.errors import Code, Failure
@@ -17,6 +19,7 @@ from dynamo.messages.query import QUERY
 from dynamo.toolkit.inputs import source
 from dynamo_client import RAW, sync
 from dynamo_client.cli import app
+from dynamo_client.cli.output import WRONG_USAGE
 
 Dynamo = Callable[..., Any]
 ITEMS = {f"k{number:03}": [number, None, {"ü": "\n"}] for number in range(300)}
@@ -213,3 +216,17 @@ def test_strong_table_round_trips(cluster: ClusterThread, dynamo: Dynamo, tmp_pa
         assert ledger.get("k08").version == 1, "unchanged items are not rewritten"
         file.write_text('{"key": "k07", "values": [1, 2]}')
         assert "has siblings" in dynamo("import", "ledger", file).stderr
+
+
+@pytest.mark.slow
+def test_only_an_export_to_stdout_needs_it_open(cluster: ClusterThread, tmp_path: Path) -> None:
+    def export(file: str) -> subprocess.CompletedProcess[str]:
+        command = [*CLIENT_COMMAND, "--seeds", cluster.seeds, "export", "cart", file]
+        closed = ["sh", "-c", 'exec "$@" >&-', "sh", *command]
+        return subprocess.run(closed, capture_output=True, text=True, timeout=60, check=False)
+
+    refused = export("-")
+    assert refused.returncode == WRONG_USAGE
+    assert "standard output is closed" in refused.stderr
+    done = export(str(tmp_path / "cart.jsonl"))
+    assert (done.returncode, done.stderr) == (0, "")
