@@ -235,7 +235,8 @@ async def _open_core(
         bootstrap = bootstrap or bool(roster)
         is_founder = bootstrap and recovery.fresh
         if is_founder and not seeds:
-            initial = _with_new_tables(initial)
+            running = None if roster else await check.fetch_running_topology(initial)
+            initial = _with_new_tables(initial, running)
         await check.run(store, initial, seeds, is_founder=is_founder)
         this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
@@ -261,9 +262,16 @@ async def _open_core(
         raise
 
 
-def _with_new_tables(initial: Topology) -> Topology:
-    """Give the tables of cluster.yml the defaults that only those of a new cluster get."""
-    tables = tuple(map(with_default_pr, initial.schema.tables))
+def _with_new_tables(initial: Topology, running: Topology | None = None) -> Topology:
+    """Give the tables of cluster.yml the defaults that only those of a new cluster get.
+
+    `running` is a peer's topology. Its tables keep an unset PR, because this node's next proposal
+    would otherwise change them on every node.
+    """
+    unset = {table.id for table in running.schema.tables if table.pr is None} if running else set()
+    tables = tuple(
+        table if table.id in unset else with_default_pr(table) for table in initial.schema.tables
+    )
     return initial._replace(schema=initial.schema._replace(tables=tables))
 
 

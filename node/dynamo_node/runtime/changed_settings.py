@@ -100,6 +100,16 @@ class SettingsCheck:
             await self._check_layout_edits(recorded.layout, topology)
         self._record(recorded)
 
+    async def fetch_running_topology(self, initial: Topology) -> Topology | None:
+        """Return the topology of a running member of this cluster, or None if none responds."""
+        if not self._is_recorded:
+            return None
+        peers, _ = await self._survey(initial, ())
+        if peers:
+            with suppress(CannotStart):
+                return await fetch_topology(",".join(peers), self.config, self._tls)
+        return None
+
     def _describe(self) -> StartSettings:
         config, me, digest = self.config, self._me, ""
         if self._tls is not None:

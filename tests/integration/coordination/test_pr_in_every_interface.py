@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import grpc.aio
 import pytest
+from processes.cluster_process import free_port
 from typer.testing import CliRunner
 
 from dynamo.config import builtin
@@ -14,6 +16,7 @@ from dynamo_client import InvalidRequest, connect
 from dynamo_client.cli import app
 from dynamo_node import LocalCluster
 from dynamo_node.api.grpc.server import start_grpc
+from dynamo_node.runtime.assembly import running_node
 from dynamo_protos import kv_pb2, kv_pb2_grpc, tables_pb2, tables_pb2_grpc
 
 pytestmark = pytest.mark.slow
@@ -28,6 +31,20 @@ def find_key(db, table, lost):
         if lost < {*ring.preference_list(partition_of(token_of(id, key), ring.partitions), 3)}:
             return key
     pytest.fail(f"{lost} share no partition")
+
+
+@pytest.mark.parametrize("pr", [None, 1], ids=["founded by an earlier release", "new"])
+async def test_a_node_that_is_bootstrapped_again_has_the_clusters_pr(tmp_path, monkeypatch, pr):
+    config = replace(builtin(2, str(tmp_path), free_port(2)), partitions=4)
+    async with AsyncExitStack() as stack:
+        with monkeypatch.context() as patch:
+            if pr is None:
+                patch.setattr("dynamo_node.runtime.assembly.with_default_pr", lambda table: table)
+            await stack.enter_async_context(running_node(config, "n1", bootstrap=True))
+        await stack.enter_async_context(running_node(config, "n2", bootstrap=True))
+        for node in config.nodes:
+            async with connect(node.seed) as db:
+                assert db.view().table("session").pr == pr
 
 
 async def test_the_setting():
