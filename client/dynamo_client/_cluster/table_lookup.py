@@ -78,8 +78,7 @@ class TableLookup:
         reached = await asyncio.gather(
             *(router.relays.reach(peer, LOOKUP_TIMEOUT_MS) for peer in members)
         )
-        has_majority = await self._ask([peer for peer in reached if peer.link is not None])
-        return has_majority or await self.refresh()  # A link may have opened during the wait.
+        return await self._ask([peer for peer in reached if peer.link is not None])
 
     async def refresh_from_majority(self, timeout_ms: float) -> None:
         """Refresh until a majority has replied. Raises Unavailable after the timeout."""

@@ -28,7 +28,7 @@ from dynamo.transactions.storage.retrying import TABLE_CHANGE_TIMEOUT_MS, Retryi
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.router import Router
 from dynamo_client._cluster.statuses import fetch_statuses
-from dynamo_client._cluster.table_lookup import TableLookup
+from dynamo_client._cluster.table_lookup import MAJORITY_PAUSE_S, TableLookup
 from dynamo_client._requests import admin
 from dynamo_client._requests.batch.operations import BatchOperations, Write
 from dynamo_client._requests.batch.strong_puts import RegisterWrite
@@ -40,6 +40,9 @@ from dynamo_client.table import Table
 
 PROTOCOL_RECHECK_MS, PROTOCOL_TIMEOUT_MS = 2000.0, 2000.0
 """Until an upgrade is finalized: how often the nodes may be asked about it, and for how long."""
+MAJORITY_WAIT_MS = 1250.0
+"""How long the lookup of an unknown table waits for a majority: a quarter of the default timeout.
+Raising it delays the error in an outage; lowering it lets a brief outage fail a call."""
 
 
 class ClusterAdmin(Protocol):
@@ -135,16 +138,23 @@ class ClusterStore(RetryingStore):
 
     async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
         if refresh or name not in self._router.view.by_name:
-            self._router.calls.require_usable()
-            # A minority may be partitioned, or have lost its disks, and know of no such table.
-            is_certain = await self._refresh_view() or name in self._router.view.by_name
-            is_certain = is_certain or await self._lookup.refresh_through_relays()
-            if not is_certain and name not in self._router.view.by_name:
-                if not (left_ms := choose_step_ms(0)):
+            deadline_ms = self.now_ms() + choose_step_ms(MAJORITY_WAIT_MS)
+            while not await self._look_up(name):
+                if self.now_ms() >= deadline_ms:
                     problem = f"too few nodes replied to tell whether the table {name} exists"
                     raise self._router.explain_no_node(f"{problem}; retry").error()
-                await self._lookup.refresh_from_majority(left_ms)
+                await asyncio.sleep(MAJORITY_PAUSE_S)
         return self._find_current_id(name)
+
+    async def _look_up(self, name: str) -> bool:
+        """Refresh the view; return whether it tells for certain if the table exists.
+
+        A minority may be partitioned, or have lost its disks, and know of no such table.
+        """
+        self._router.calls.require_usable()
+        if await self._refresh_view() or name in self._router.view.by_name:
+            return True
+        return await self._lookup.refresh_through_relays() or name in self._router.view.by_name
 
     def list_tables(self) -> Sequence[TableConfig]:
         view = self._router.view

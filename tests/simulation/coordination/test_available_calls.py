@@ -76,6 +76,11 @@ def test_a_node_that_has_just_returned_replaces_a_stalled_one(seed):
 
 
 @pytest.mark.slow
+def test_a_table_lookup_outlasts_a_brief_loss_of_the_majority():
+    AvailabilityScenario(1038193, plan=draw_plan(1038193)._replace(pressures=())).run()
+
+
+@pytest.mark.slow
 @pytest.mark.rotating(3)
 @pytest.mark.parametrize("seed", [0, 3, 7, 10, 11, 13])
 def test_faults_in_a_row_fail_no_call(seed):
