@@ -178,6 +178,4 @@ def is_early_retry_safe(
 
     With regions, two attempts might be merged only after their id is forgotten.
     """
-    return not router.view.ring.regions and all(
-        peer.link is not None and peer.link.version >= protocol for peer in owners
-    )
+    return not router.view.ring.regions and all(peer.protocol >= protocol for peer in owners)

@@ -59,6 +59,7 @@ class Peer:
         "overtaken_wait_ms",
         "progress_ms",
         "progress_took_ms",
+        "protocol",
         "reason",
         "refusal_ms",
         "refuses_until_ms",
@@ -80,6 +81,8 @@ class Peer:
         """The address that last led to it, which may be a seed such as a port forward."""
         self.link: Link | None = None
         self.linked_since_s = 0.0
+        self.protocol = 0
+        """The version of its latest link, even if that is lost; 0 if it has had none."""
         self.reason = ""
         """Why there is no link; empty while a dial is pending."""
         self.is_awaited = False

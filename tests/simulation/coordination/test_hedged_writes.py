@@ -236,6 +236,24 @@ def test_writes_whose_late_copy_could_do_harm_are_not_hedged() -> None:
     Simulation(0, CONFIG).run(scenario)
 
 
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_an_owner_that_the_client_has_lost_does_not_delay_the_hedge(is_batch: bool) -> None:
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        table, (first, _, third) = db.table("cart"), list_owners(db, "cart")
+        await simulation.passing(50)
+        simulation.cluster.machines[third].kill()
+        await simulation.passing(1500)
+        simulation.cluster.network.silence(CLIENT, first)
+        started_ms = simulation.world.now
+        await (table.batch_put([Write("k", 1)]) if is_batch else table.put("k", 1))
+        assert simulation.world.now - started_ms <= 60
+        simulation.cluster.network.unsilence(CLIENT, first)
+        await simulation.passing(50)
+        assert (await table.get("k")).values == [1]
+
+    Simulation(0, CONFIG).run(scenario)
+
+
 def test_an_owner_of_an_earlier_release_prevents_hedging() -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         await simulation.passing(50)
