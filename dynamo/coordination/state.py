@@ -160,7 +160,7 @@ class CoordinatorState:
         self.outbox: Outbox | None = None
         """Takes every acknowledged write; None without regions."""
         self.shared_ids = RequestIds(SHARED, identity.first_request())
-        self.recent = RecordCache()
+        self.recent = RecordCache(limits.memory_table_bytes_max)
         self.confirmations = CounterConfirmations()
         self.versions = ProtocolVersions()
         self.limits, self.timing = config.limits, config.timing

@@ -91,7 +91,7 @@ def build_both_ways(counts: Counter[str], state: Any, *arguments: Any) -> Any:
 
     twin, before = copy(state), state.store.get(arguments[2])
     twin.identity, twin.confirmations = deepcopy((state.identity, state.confirmations))
-    twin.recent = RecordCache()
+    twin.recent = RecordCache(1 << 20)
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr(crdt, "take_excerpt", lambda *_: None)
         patches.setattr(fast_paths, "find_counter", lambda *_: None)

@@ -34,9 +34,11 @@ class RecordCache:
     which costs 8% of a node's CPU when keys are rarely rewritten.
     """
 
-    __slots__ = ("_entries",)
+    __slots__ = ("_entries", "_entries_max")
 
-    def __init__(self) -> None:
+    def __init__(self, memtable_bytes: int) -> None:
+        """Only records in the memtable are valid, so a small memtable gets a small cache."""
+        self._entries_max = min(CACHED_RECORDS_MAX, memtable_bytes // CACHED_RECORD_BYTES_MAX)
         self._entries: OrderedDict[ItemKey, CachedRecord] = OrderedDict()
 
     def find(self, key: ItemKey, data: bytes | None) -> CachedRecord | None:
@@ -50,7 +52,7 @@ class RecordCache:
             self._entries.pop(key, None)
             return
         self._entries[key] = entry
-        if len(self._entries) > CACHED_RECORDS_MAX:
+        if len(self._entries) > self._entries_max:
             self._entries.popitem(last=False)
 
     def __len__(self) -> int:

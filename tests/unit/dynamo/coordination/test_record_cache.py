@@ -6,6 +6,7 @@ from dynamo.coordination.writes.record_cache import (
     CachedRecord,
     RecordCache,
 )
+from dynamo.limits import MIB, NodeLimits
 from dynamo.model.types import ItemKey
 from dynamo.records.record import EMPTY_CONTEXT, EMPTY_RECORD
 
@@ -14,8 +15,15 @@ def make_entry(data: bytes) -> CachedRecord:
     return CachedRecord(data, EMPTY_RECORD, EMPTY_CONTEXT, b"")
 
 
+def test_a_small_memtable_bounds_the_cache() -> None:
+    cache = RecordCache(MIB)
+    for number in range(1000):
+        cache.remember(ItemKey(b"key-%d" % number), make_entry(b"record"))
+    assert len(cache) == 256
+
+
 def test_the_cache_bounds_entry_count_and_size() -> None:
-    cache = RecordCache()
+    cache = RecordCache(NodeLimits().memory_table_bytes_max)
     for number in range(CACHED_RECORDS_MAX + 10):
         cache.remember(ItemKey(b"key-%d" % number), make_entry(b"record"))
     assert len(cache) == CACHED_RECORDS_MAX
@@ -26,7 +34,7 @@ def test_the_cache_bounds_entry_count_and_size() -> None:
 
 
 def test_an_entry_requires_the_identical_bytes_object() -> None:
-    cache, key = RecordCache(), ItemKey(b"key")
+    cache, key = RecordCache(MIB), ItemKey(b"key")
     data = bytes(bytearray(b"a record"))
     cache.remember(key, make_entry(data))
     assert cache.find(key, data) is not None
