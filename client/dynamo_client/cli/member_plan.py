@@ -92,14 +92,15 @@ async def _check_outage(
     db: Database, plan: ChangePlan, view: MemberView
 ) -> tuple[list[str], list[str]]:
     """Return how the unreachable members block the change, and their risk to streams."""
-    if not (view.down and plan.moves):
+    may_be_blocked = bool(view.down and plan.moves)
+    if not may_be_blocked and view.rings.target is None:
         return [], []
     try:
         topology = await fetch_topology(db)
     except DynamoError as error:
         return [f"{UNCHECKED}: {error}"], []
-    stream_notes = describe_outage_risk(topology, plan.target, view.down)
-    return _find_missing_sources(topology, plan, view), stream_notes
+    blockers = _find_missing_sources(topology, plan, view) if may_be_blocked else []
+    return blockers, describe_outage_risk(topology, plan.target, view.down)
 
 
 def _find_missing_sources(topology: Topology, plan: ChangePlan, view: MemberView) -> list[str]:

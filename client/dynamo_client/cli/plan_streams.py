@@ -7,10 +7,12 @@ from dynamo.membership.topology import Topology
 from dynamo.model.system_tables import is_internal
 from dynamo.model.table_config import TableConfig
 from dynamo.ring.history import list_endangered
-from dynamo.ring.joint import is_bulk_change, leaving
+from dynamo.ring.joint import is_bulk_change
 from dynamo.ring.ring import Ring
 
-OUTAGE_NOTE = "change streams may end if a member has been down since before the last change ended"
+OUTAGE_NOTE = (
+    "change streams may end if a member was down from the end of the last change until this one"
+)
 
 
 def name_endangered(
@@ -37,8 +39,11 @@ def describe_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig])
 def describe_outage_risk(topology: Topology, target: Ring, down: Collection[str]) -> list[str]:
     """Warn that this change and earlier ones can end streams together.
 
-    While a member is down, a cursor cannot be drained. It then counts the members that have left
-    over several changes, and is too old once they are N (dynamo.model.cursors).
+    While a member is down or data is copied, a cursor cannot be drained. It then counts the members
+    that several changes have removed, even joining ones, and is too old once they are N
+    (dynamo.model.cursors).
     """
+    may_be_undrained = bool(down) or topology.is_changing_ring
     has_changed = topology.history is not None and topology.history.since > 0
-    return [OUTAGE_NOTE] if down and has_changed and leaving(topology.ring, target) else []
+    removed = {*topology.members}.difference(target.names)
+    return [OUTAGE_NOTE] if may_be_undrained and has_changed and removed else []

@@ -55,7 +55,7 @@ def test_a_joiner_that_returns_on_an_empty_disk_copies_again_before_the_change_e
     OperatorScenario(652839).run()
 
 
-@pytest.mark.parametrize("seed", [621324, 623559])
+@pytest.mark.parametrize("seed", [621324, 623559, 671979])
 def test_a_plan_warns_that_several_changes_in_one_outage_end_streams(seed):
     OperatorScenario(seed).run()
 
