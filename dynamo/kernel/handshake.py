@@ -168,7 +168,12 @@ class Handshake:
             limits = astuple(core.config.founding_limits or core.config.limits)
             hello = hello._replace(partitions=core.config.partitions, founding_limits=limits)
         fingerprint = choose_fingerprint(core, theirs.version_max)
-        return hello._replace(cluster=fingerprint, version_min=PROTOCOL_MIN, boot_history=())
+        return hello._replace(
+            cluster=fingerprint,
+            version_min=PROTOCOL_MIN,
+            active_protocol=core.kernel.state.protocol,
+            boot_history=(),
+        )
 
     def build_hello_to(self, peer: NodeId, local: Instant) -> Hello:
         """Build the hello for dialing `peer`, telling it if its disk was found rolled back."""

@@ -90,6 +90,8 @@ class Hello(NamedTuple):
     """These three let a starting node compare its settings with those of a running one."""
     partitions: int = 0
     """To a client, with `founding_limits`: they let it say why two fingerprints differ."""
+    active_protocol: int = 0
+    """To a client: the version below which no member can be rolled back."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"

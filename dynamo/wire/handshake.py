@@ -158,6 +158,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         roster=_read_optional(fields, "roster", _Text),
         region=_read_optional(fields, "region", _Text),
         partitions=_read_number(fields, "partitions") if "partitions" in fields else 0,
+        active_protocol=_read_optional(fields, "active_protocol", int),
         grpc_port=_read_number(fields, "grpc_port") if "grpc_port" in fields else 0,
         clock_ms=_read_number(fields, "clock_ms") if "clock_ms" in fields else 0,
         time_ms=_read_number(fields, "time_ms") if "time_ms" in fields else 0,

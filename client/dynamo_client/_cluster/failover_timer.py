@@ -178,4 +178,6 @@ def is_early_retry_safe(
 
     With regions, two attempts might be merged only after their id is forgotten.
     """
-    return not router.view.ring.regions and all(peer.protocol >= protocol for peer in owners)
+    return not router.view.ring.regions and all(
+        (peer.link.version if peer.link else peer.protocol_min) >= protocol for peer in owners
+    )

@@ -59,7 +59,7 @@ class Peer:
         "overtaken_wait_ms",
         "progress_ms",
         "progress_took_ms",
-        "protocol",
+        "protocol_min",
         "reason",
         "refusal_ms",
         "refuses_until_ms",
@@ -81,8 +81,8 @@ class Peer:
         """The address that last led to it, which may be a seed such as a port forward."""
         self.link: Link | None = None
         self.linked_since_s = 0.0
-        self.protocol = 0
-        """The version of its latest link, even if that is lost; 0 if it has had none."""
+        self.protocol_min = 0
+        """The oldest version to which it can be rolled back, by its latest hello; 0 if unknown."""
         self.reason = ""
         """Why there is no link; empty while a dial is pending."""
         self.is_awaited = False

@@ -160,8 +160,10 @@ class _Bridge:
         connection = cluster.network.connect((client.name, node), (self, process))
         process.links.accept_client(connection)
         hello = Hello("node", node, cluster.config.fingerprint(), durability="fsync")
-        core = process.core
-        hello = hello._replace(epoch=core.epoch, votes=core.reconfiguration.is_voter)
+        real = process.handshake.build_hello(Hello("client", "", b""), process.clock.instant())
+        hello = hello._replace(
+            epoch=real.epoch, votes=real.votes, active_protocol=real.active_protocol
+        )
         callbacks = Callbacks(
             lambda _: hello._replace(version_max=simulation.get_protocol(node)),
             lambda *_: None,
