@@ -76,7 +76,7 @@ def has_wrong_length(data: bytes) -> bool:
 
     Segments are allocated and synced before use, so a difference is corruption.
     """
-    recorded = int.from_bytes(data[len(_SEGMENT_MAGIC) + 2 :][:8], "big")
+    recorded = int.from_bytes(data[len(_SEGMENT_MAGIC) + 2 : len(_SEGMENT_MAGIC) + 10], "big")
     return recorded not in (0, len(data))
 
 

@@ -229,7 +229,7 @@ def _compress(data: bytes) -> bytes:
         from zlib_ng.zlib_ng import compress
     except ImportError:
         from zlib import compress
-    sample = data[len(data) // 2 :][:_SAMPLE_BYTES]
+    sample = data[len(data) // 2 : len(data) // 2 + _SAMPLE_BYTES]
     return compress(data, 1 if len(compress(sample, 1)) < 0.8 * len(sample) else 0)
 
 
