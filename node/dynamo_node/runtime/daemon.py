@@ -18,6 +18,7 @@ from dynamo.toolkit.process.liveness import LivenessTimer
 from dynamo.toolkit.process.signals import stop_signal
 from dynamo.toolkit.process.workers.pool import HUNG_AFTER_S
 from dynamo.util.addresses import format_address
+from dynamo_node.api.http.server import import_routes
 from dynamo_node.api.servers import run_servers
 from dynamo_node.config.layout import list_differences
 from dynamo_node.network import descriptors
@@ -67,6 +68,9 @@ async def serve(
     if liveness is not None:
         liveness.allow_startup()
     me = config.node(name)
+    if not bootstrap and parent is None:
+        # A returning node gets its clients at once, and the first health check would stall them.
+        import_routes()
     tune_process()
     stop = stop_signal()
     starter = None if auto is None else AutoStart(config, name, auto, stop)

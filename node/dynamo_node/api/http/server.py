@@ -1,8 +1,8 @@
 """The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
-Importing aiohttp would add a third to a node's start-up time, so the first request loads it, in a
-thread. Each connection serves one request. Receiving its head and sending the response each time
-out after `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
+Importing aiohttp would add a third to a new cluster's start-up time, so the first request loads it,
+in a thread. Each connection serves one request. Receiving its head and sending the response each
+time out after `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
 """
 
 import asyncio
@@ -37,6 +37,11 @@ log = structlog.get_logger()
 
 MergeMetrics = Callable[[bytes], Awaitable[bytes]]
 """Adds the metrics of the node's other workers to the text of this one."""
+
+
+def import_routes() -> None:
+    """Import the HTTP application, which holds the GIL for a third of a second."""
+    import_module("dynamo_node.api.http.routes")
 
 
 class MetricsHttp:
@@ -107,7 +112,7 @@ class MetricsHttp:
 
     async def _start_application(self) -> "AppRunner | None":
         try:
-            await asyncio.to_thread(import_module, "dynamo_node.api.http.routes")
+            await asyncio.to_thread(import_routes)
         except (ImportError, OSError, RuntimeError) as error:  # also out of descriptors or threads
             log.error("cannot load the HTTP server", reason=str(error))
             self._loading = None
