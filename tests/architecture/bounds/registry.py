@@ -194,7 +194,7 @@ OPERATIONS: tuple[Bound, ...] = (
             "dynamo.coordination.writes.record_cache:CACHED_RECORDS_MAX",
             "dynamo.coordination.writes.record_cache:CACHED_RECORD_BYTES_MAX",
         ),
-        "the oldest is evicted; larger records are not cached",
+        "the oldest is evicted; larger records are not cached; a small memtable lowers the count",
         "",
         "unit/dynamo/coordination/test_record_cache.py::test_the_cache_bounds_entry_count_and_size",
     ),
@@ -394,6 +394,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "the other trees and records follow",
         "dynamo_in_sync_age_seconds",
         "unit/dynamo/repair/test_passes.py::test_requests_in_flight_and_pages_are_bounded",
+    ),
+    Bound(
+        "peers' repair requests that wait for a busy node's next background step",
+        ("dynamo.repair.passes.tasks:TASKS_MAX",),
+        "further ones are answered at once",
+        "dynamo_background_share",
+        "unit/dynamo/repair/test_passes.py::test_requests_wait_for_the_end_of_the_responders_pause",
     ),
     Bound(
         "anti-entropy message size",
