@@ -10,6 +10,7 @@ discarded.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from dynamo.storage.files import Files
@@ -18,6 +19,7 @@ from dynamo.storage.values import ValueCodec
 from dynamo.storage.wal.log import Segment, generations, segment_name
 from dynamo.storage.wal.segment import (
     GROUP_HEADER_BYTES,
+    HEADER_BYTES,
     LoggedGroup,
     Writes,
     decode_writes,
@@ -69,7 +71,7 @@ class Replay:
             if position.clean or generation < position.generation:
                 self._skip(files, generation)
             else:
-                self._read(generation, files.read(segment_name(generation)))
+                self._read(files, generation)
         lost = position.begun and not position.clean and position.generation not in present
         self.damaged |= lost or (new_table and bool(present))
         self._settle()
@@ -78,11 +80,14 @@ class Replay:
         """List a segment without reading it: a discarded tail may hold reused group numbers."""
         self.segments.append(Segment(generation, files.size(segment_name(generation)), 0))
 
-    def _read(self, generation: int, data: bytes) -> None:
-        has_header = is_header_valid(data)
-        self.damaged |= has_header and has_wrong_length(data)
+    def _read(self, files: Files, generation: int) -> None:
+        read = partial(_read_uncached, files, segment_name(generation))
+        size = files.size(segment_name(generation))
+        header = read(0, HEADER_BYTES)
+        has_header = is_header_valid(header)
+        self.damaged |= has_header and has_wrong_length(header, size)
         last_number = 0
-        for group in read_valid_groups(data, generation):
+        for group in read_valid_groups(read, size, generation):
             if not has_header:
                 self.damaged = True  # the header was synced before any group
             if last_number == 0 and group.number == self.last_number + 1:
@@ -90,7 +95,7 @@ class Replay:
             last_number = max(last_number, group.number)
             if group.number > self._position.number:
                 self._replay_or_defer(group)
-        self.segments.append(Segment(generation, len(data), last_number))
+        self.segments.append(Segment(generation, size, last_number))
 
     def _replay_or_defer(self, group: LoggedGroup) -> None:
         if group.number == self.last_number + 1 and not self._after_gap:
@@ -119,3 +124,12 @@ class Replay:
         if self.damaged:
             return segment._replace(last_number=self.last_number)
         return segment._replace(last_number=min(segment.last_number, self.last_number))
+
+
+def _read_uncached(files: Files, name: str, offset: int, size: int) -> bytes:
+    """The log is read once, and would displace useful pages from the cache."""
+    data = files.read_range(name, offset, size)
+    handle = files.open(name)
+    files.uncache(handle, offset, size)
+    files.close(handle)
+    return data

@@ -33,6 +33,11 @@ WRAPPED_FORMAT = 3
 release without these refuses the store instead of reporting damage."""
 
 HEADER_BYTES: Final = SECTOR_BYTES
+PIECE_BYTES = 4 << 20
+"""What a scan reads at once, in whole sectors. Raising it makes a replay touch more new memory."""
+
+ReadRange = Callable[[int, int], bytes]
+"""Returns a file's bytes, given their offset and greatest number."""
 
 Writes = dict[bytes | str, bytes | None]
 """A group's content: the newest record for each key, or None for a removal."""
@@ -71,13 +76,13 @@ def is_header_valid(data: bytes) -> bool:
     return is_valid
 
 
-def has_wrong_length(data: bytes) -> bool:
+def has_wrong_length(header: bytes, size: int) -> bool:
     """Return whether the file's length differs from that in its valid header (0: not recorded).
 
     Segments are allocated and synced before use, so a difference is corruption.
     """
-    recorded = int.from_bytes(data[len(_SEGMENT_MAGIC) + 2 : len(_SEGMENT_MAGIC) + 10], "big")
-    return recorded not in (0, len(data))
+    recorded = int.from_bytes(header[len(_SEGMENT_MAGIC) + 2 :][:8], "big")
+    return recorded not in (0, size)
 
 
 def require_format(found: int, newest: int = FORMAT) -> None:
@@ -144,17 +149,24 @@ def group_at(data: bytes, offset: int, generation: int) -> LoggedGroup | None:
     return LoggedGroup(number, synced, payload, aligned(start + length))
 
 
-def read_valid_groups(data: bytes, generation: int) -> Iterator[LoggedGroup]:
-    """Yield a segment's valid groups in order, including those after a bad one."""
+def read_valid_groups(read: ReadRange, size: int, generation: int) -> Iterator[LoggedGroup]:
+    """Yield the valid groups of a segment of `size` bytes in order, also those after a bad one."""
     mark = _MAGIC + generation.to_bytes(8, "big")
-    offset = HEADER_BYTES
-    while offset >= 0:
-        group = group_at(data, offset, generation)
-        if group is not None:
-            yield group
-            offset = group.end
-        else:
-            offset = _next_mark(data, mark, offset + SECTOR_BYTES)
+    start = HEADER_BYTES
+    while piece := read(start, PIECE_BYTES):
+        offset = 0
+        while 0 <= offset < len(piece):
+            _, length = peek_group(piece[offset : offset + SECTOR_BYTES], generation) or (0, 0)
+            end = min(aligned(offset + GROUP_HEADER_BYTES + length), size - start)
+            if end > len(piece):
+                piece += read(start + len(piece), end - len(piece))
+            group = group_at(piece, offset, generation)
+            if group is not None:
+                yield group._replace(end=start + group.end)
+                offset = group.end
+            else:
+                offset = _next_mark(piece, mark, offset + SECTOR_BYTES)
+        start += len(piece)
 
 
 def _next_mark(data: bytes, mark: bytes, offset: int) -> int:

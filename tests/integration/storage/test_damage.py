@@ -20,11 +20,12 @@ from drivers.frames_client import FramesClient, get, packed, put
 from drivers.scraping import until_metrics
 from drivers.verified_load import wait_until_all_serve
 from processes.cluster_process import SMALL_NODE, ClusterProcess, Program, run, until
+from samples.segments import list_groups
 
 from dynamo.messages.kv import STATUS_REQUEST, PutResponse, StatusRequest
 from dynamo.storage.table.checkpoint import read_position
 from dynamo.storage.table.lmdb_table import LmdbTable
-from dynamo.storage.wal.segment import encode_group, read_valid_groups
+from dynamo.storage.wal.segment import encode_group
 from dynamo_client import connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -102,7 +103,7 @@ def newest_groups(directory: Path) -> tuple[Path, bytes, list[Any]]:
     """Return the path, bytes and valid groups of the newest non-empty segment."""
     for file in sorted(directory.glob("log-*"), reverse=True):
         data = file.read_bytes()
-        if groups := list(read_valid_groups(data, int(file.name.removeprefix("log-")))):
+        if groups := list_groups(data, int(file.name.removeprefix("log-"))):
             return file, data, groups
     raise AssertionError("no group in any segment")
 

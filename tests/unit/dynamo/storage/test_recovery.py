@@ -3,10 +3,11 @@
 from random import Random
 
 import pytest
+from samples.segments import list_groups
 from storage_world import SMALL, StorageWorld
 
 from dynamo.errors import CorruptData
-from dynamo.storage.wal.segment import HEADER_BYTES, SECTOR_BYTES, group_at, read_valid_groups
+from dynamo.storage.wal.segment import HEADER_BYTES, SECTOR_BYTES, group_at
 
 VALUE = bytes(range(256))
 
@@ -183,7 +184,7 @@ def test_recycled_segments_are_not_replayed(world: StorageWorld) -> None:
         group
         for name in world.segments()
         for generation in range(int(name.removeprefix("log-")))
-        for group in read_valid_groups(world.files.read(name), generation)
+        for group in list_groups(world.files.read(name), generation)
     ]
     assert stale, "recycled segments still hold groups of earlier generations"
     world.write({b"last": b"1"})

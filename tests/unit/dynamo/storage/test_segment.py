@@ -7,10 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from plugins.example_counts import scale_examples
+from samples.segments import list_groups
 
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage.wal.segment import (
     FORMAT,
+    GROUP_HEADER_BYTES,
     HEADER_BYTES,
     SECTOR_BYTES,
     Writes,
@@ -21,7 +23,6 @@ from dynamo.storage.wal.segment import (
     group_at,
     header_block,
     is_header_valid,
-    read_valid_groups,
 )
 
 LAWS = settings(max_examples=scale_examples(200), deadline=None, derandomize=True)
@@ -45,7 +46,7 @@ def segment(groups: list[Writes], generation: int = 3, size: int = 1 << 14) -> t
 
 
 def decoded(data: bytes, generation: int = 3) -> list[Writes]:
-    return [decode_writes(group.payload) for group in read_valid_groups(data, generation)]
+    return [decode_writes(group.payload) for group in list_groups(data, generation)]
 
 
 @LAWS
@@ -54,14 +55,14 @@ def test_groups_round_trip(groups: list[Writes]) -> None:
     data, _ = segment(groups)
     assert is_header_valid(data)
     assert decoded(data) == groups
-    assert [group.number for group in read_valid_groups(data, 3)] == list(range(1, len(groups) + 1))
+    assert [group.number for group in list_groups(data, 3)] == list(range(1, len(groups) + 1))
     assert decoded(data, generation=4) == decoded(data, generation=2) == []
 
 
 @LAWS
 @given(st.binary(max_size=2000), st.integers(0, 2**64 - 1))
 def test_arbitrary_bytes_hold_no_group(data: bytes, generation: int) -> None:
-    assert list(read_valid_groups(data, generation)) == []
+    assert list_groups(data, generation) == []
     assert group_at(data, 0, generation) is None
     assert not is_header_valid(data)
 
@@ -83,9 +84,24 @@ def test_after_any_change_only_written_groups_are_found(
     start = data.draw(st.integers(HEADER_BYTES, end - 1))
     noise = data.draw(st.binary(min_size=1, max_size=SECTOR_BYTES))
     changed[start : start + len(noise)] = noise
-    found = [(group.number, group.payload) for group in read_valid_groups(bytes(changed), 3)]
+    found = [(group.number, group.payload) for group in list_groups(bytes(changed), 3)]
     written = [(number, encode_writes(writes)) for number, writes in enumerate(groups, 1)]
     assert [each for each in written if each in found] == found
+
+
+@LAWS
+@given(st.lists(st.integers(0, 4), max_size=4), st.integers(1, 4), st.data())
+def test_the_size_of_the_pieces_changes_nothing(sectors, piece_sectors, data) -> None:
+    """Each value contains whole groups, of which only damage to the real one may reveal any."""
+    forged = encode_group(3, 99, 0, b"\x80", crc32(b"\x80")).ljust(SECTOR_BYTES)
+    padding = bytes(-(GROUP_HEADER_BYTES + len(encode_writes({b"k": forged}))) % SECTOR_BYTES)
+    whole, end = segment([{b"k": padding + forged * count} for count in sectors])
+    changed = bytearray(whole[: data.draw(st.sampled_from([end - 100, end, len(whole)]))])
+    changed[data.draw(st.integers(0, len(changed) - 1))] ^= data.draw(st.sampled_from([0, 1, 128]))
+    expected = list_groups(bytes(changed), 3)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dynamo.storage.wal.segment.PIECE_BYTES", piece_sectors * SECTOR_BYTES)
+        assert list_groups(bytes(changed), 3) == expected
 
 
 @LAWS
@@ -95,7 +111,7 @@ def test_bit_flip_affects_only_its_group(groups: list[Writes], data: st.DataObje
     changed = bytearray(whole)
     place = data.draw(st.integers(HEADER_BYTES, end - 1))
     changed[place] ^= 1 << data.draw(st.integers(0, 7))
-    found = {group.number for group in read_valid_groups(bytes(changed), 3)}
+    found = {group.number for group in list_groups(bytes(changed), 3)}
     assert len(found) >= len(groups) - 1
 
 
