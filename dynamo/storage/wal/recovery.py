@@ -10,9 +10,11 @@ discarded.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from dynamo.errors import StorageFailed
 from dynamo.storage.files import Files
 from dynamo.storage.table.checkpoint import Position
 from dynamo.storage.values import ValueCodec
@@ -129,7 +131,8 @@ class Replay:
 def _read_uncached(files: Files, name: str, offset: int, size: int) -> bytes:
     """The log is read once, and would displace useful pages from the cache."""
     data = files.read_range(name, offset, size)
-    handle = files.open(name)
-    files.uncache(handle, offset, size)
-    files.close(handle)
+    with suppress(StorageFailed):  # a read-only copy can be verified
+        handle = files.open(name)
+        files.uncache(handle, offset, size)
+        files.close(handle)
     return data

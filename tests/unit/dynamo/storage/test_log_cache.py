@@ -2,8 +2,10 @@
 
 from pathlib import Path
 
+from dynamo.errors import StorageFailed
 from dynamo.model.types import ItemKey
 from dynamo.storage import EngineOptions, LogEngine, OsFiles
+from dynamo.storage.offline import read_store
 from dynamo.storage.table.port import MemoryTable
 from dynamo.storage.wal.log import UNCACHE_BYTES
 
@@ -57,3 +59,17 @@ def test_a_group_touches_no_more_pages_than_it_must(tmp_path: Path) -> None:
     recovery = engine.open()
     engine.close()
     assert (recovery.groups_replayed, recovery.damaged, recovery.torn_bytes) == (40, False, 0)
+
+
+def test_a_read_only_log_can_be_verified(tmp_path: Path, monkeypatch) -> None:
+    def refuse(files: OsFiles, name: str) -> int:
+        raise StorageFailed(f"cannot open {name}: Read-only file system")
+
+    engine = LogEngine(OsFiles(str(tmp_path)), MemoryTable(), EngineOptions(segment_bytes=1 << 16))
+    engine.open()
+    engine.put(ItemKey(b"key"), b"value", None)
+    engine.take_group().run()
+    engine.close()
+    monkeypatch.setattr(OsFiles, "open", refuse)
+    with read_store(str(tmp_path)) as store:
+        assert dict(store.records()) == {b"key": b"value"}
