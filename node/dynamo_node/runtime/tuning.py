@@ -58,6 +58,7 @@ async def collect_garbage() -> None:
             gc.collect()
             wait_s = _draw_full_interval_s(time.thread_time() - began_s)
             live_blocks = max(live_blocks, sys.getallocatedblocks())
+            _return_freed_memory()
 
 
 def _draw_full_interval_s(took_s: float) -> float:
@@ -72,6 +73,12 @@ def _keep_freed_memory() -> None:
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_TRIM_THRESHOLD, MALLOC_KEEP_BYTES)
         mallopt(_MMAP_THRESHOLD, MALLOC_KEEP_BYTES)
+
+
+def _return_freed_memory() -> None:
+    """Otherwise each larger burst would raise the node's memory for good."""
+    with suppress(OSError, AttributeError):
+        ctypes.CDLL(None).malloc_trim(0)
 
 
 def _tune_garbage_collector() -> None:
