@@ -2,7 +2,7 @@
 # Run it on an idle machine. Each output goes to build/figures/NAME.txt, below the machine and commit.
 # The commands with --page rewrite their pages; copy the other figures by hand.
 
-FIGURES ?= outages failover speed service-level web-workers light-load work table-kinds embedded \
+FIGURES ?= outages failover speed service-level limit web-workers light-load work table-kinds embedded \
     shared-store dynamodb jobs growth space paper shop catalog $(if $(CASSANDRA_HOME),cassandra)
 ROUNDS ?= 3
 ROUND_SECONDS ?= 5
@@ -19,6 +19,7 @@ FIGURE.cassandra = $(MEASURE) peers --only dynamo-kv,cassandra --cassandra-home 
 
 # docs/internals/benchmarks.md, and the README
 FIGURE.service-level = $(MEASURE) behind --events
+FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate 1067 --runs 1
 FIGURE.web-workers = $(MEASURE) sync --web-workers 8 --compiled $(SHIPPED) $(IN_ROUNDS)
 FIGURE.light-load = $(MEASURE) compare --release $(RELEASE) --light $(IN_ROUNDS)
 FIGURE.work = for nodes in '' --nodes=3 --nodes=12; do $(BIN)/python tools/count_work.py $$nodes || exit; done
