@@ -15,7 +15,7 @@ from typing import Any
 
 # Client processes load this module on the last release too, so import only what that has.
 from dynamo.toolkit.inputs.yaml_files import read_yaml
-from dynamo.toolkit.process.child import ChildProcess, describe_exit, python_command, tie_to_parent
+from dynamo.toolkit.process.child import ChildProcess, describe_exit, tie_to_parent
 from dynamo.toolkit.process.ports import find_base_port
 from dynamo.wire.tls import Tls
 
@@ -145,7 +145,8 @@ class Cluster:
         if not (self._authorizes or self._node_limits or self._preset):
             return options
         file = self._path / "cluster.yml"
-        file.write_text(run_node_command("up", "--print-config", *options), "utf-8")
+        printed = run_node_command("up", "--print-config", *options, python=self._python)
+        file.write_text(printed, "utf-8")
         config: Any = read_yaml(file)
         config["defaults"]["node"]["limits"] = self._node_limits
         if self._preset:
@@ -165,9 +166,9 @@ class Cluster:
             shutil.rmtree(self._path, ignore_errors=True)
 
 
-def run_node_command(*arguments: str) -> str:
+def run_node_command(*arguments: str, python: Sequence[str] = PYTHON) -> str:
     """Run a short `dynamo-node` command and return its output. Raises CannotMeasure."""
-    command = python_command("dynamo_node", *arguments)
+    command = (*python, "-m", "dynamo_node", *arguments)
     result = subprocess.run(command, capture_output=True, encoding="utf-8")
     if result.returncode:
         raise CannotMeasure(f"`dynamo-node {arguments[0]}` failed: {result.stderr.strip()}")
