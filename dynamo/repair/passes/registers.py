@@ -43,7 +43,7 @@ from dynamo.repair.passes.puller import (
     Rows,
 )
 from dynamo.repair.passes.responder import SAVING_BYTES_MIN, PassResponder
-from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes, Request
+from dynamo.repair.passes.service import INTERVALS, LocalNode, Passes
 from dynamo.repair.passes.tasks import RunningPass
 from dynamo.repair.state import RegisterState
 
@@ -192,10 +192,7 @@ class RegisterPasses(Passes):
         if not (is_comparison or isinstance(message, PullItems | FetchItems)):
             raise ProtocolViolation(f"{type(message).__name__} is no part of a register pass")
         request: Any = message
-        return self._on_request(source, request, now)
-
-    def _respond(self, source: NodeId, request: Request, now: Instant) -> list[Effect]:
-        return _wrap(super()._respond(source, request, now))
+        return _wrap(self._respond(source, request, now))
 
 
 class _RegisterPuller(Puller):

@@ -396,13 +396,6 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/repair/test_passes.py::test_requests_in_flight_and_pages_are_bounded",
     ),
     Bound(
-        "peers' repair requests that wait for a busy node's next background step",
-        ("dynamo.repair.passes.tasks:TASKS_MAX",),
-        "further ones are answered at once",
-        "dynamo_background_share",
-        "unit/dynamo/repair/test_passes.py::test_requests_wait_for_the_end_of_the_responders_pause",
-    ),
-    Bound(
         "anti-entropy message size",
         (
             "dynamo.messages.floors:NODES_AT_ONCE_MAX",

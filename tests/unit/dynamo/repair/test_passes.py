@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from clusters.hint_holder import damage
-from fakes.fixed_governor import CountedJob
 from fakes.lone_replica import build_replica
 from fakes.read_counter import count_reads
 from hypothesis import given, settings
@@ -275,24 +274,6 @@ def test_requests_in_flight_and_pages_are_bounded() -> None:
     assert pair.in_flight_max == TASKS_MAX
     sizes = [sum(len(data) for _, data in page.items) for page in pair.list_pages()]
     assert PAGE_BYTES_MAX / 2 < max(sizes) < PAGE_BYTES_MAX + 2 * len(KIB)
-
-
-@pytest.mark.parametrize("is_link_lost", [False, True])
-def test_requests_wait_for_the_end_of_the_responders_pause(is_link_lost: bool) -> None:
-    pair = Pair()
-    passes, handler = pair.eu.passes, pair.eu.handlers[FetchItems]
-    passes.job = CountedJob(checks=0)
-    requests = [
-        FetchItems(FETCH_ITEMS, id, 1, False, *TREE, (key_of(1),)) for id in range(TASKS_MAX + 1)
-    ]
-    at_once = [send for request in requests for send in handler(US, request, pair.now)]
-    assert [send.message.id for send in at_once] == [TASKS_MAX]
-    assert passes.deadline() <= pair.now.monotonic_ms
-    if is_link_lost:
-        passes.lost(US, "closed", pair.now.monotonic_ms)
-    later = [send.message.id for send in passes.advance(set(), pair.now.monotonic_ms)]
-    assert later == ([] if is_link_lost else list(range(TASKS_MAX)))
-    assert passes.deadline() is None
 
 
 LARGE = sorted(key_of(number) for number in range(2300))
