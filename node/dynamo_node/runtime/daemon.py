@@ -68,11 +68,12 @@ async def serve(
     if liveness is not None:
         liveness.allow_startup()
     me = config.node(name)
+    stop = stop_signal()
     if not bootstrap and parent is None:
         # A returning node gets its clients at once, and the first health check would stall them.
-        import_routes()
+        with suppress(ImportError, OSError, RuntimeError):  # that health check reports it
+            import_routes()
     tune_process()
-    stop = stop_signal()
     starter = None if auto is None else AutoStart(config, name, auto, stop)
     find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)
     find_origin = parent.find_origin if parent else find_origin

@@ -2,12 +2,13 @@
 
 import os
 import select
+import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, SIGTERM
 
 import pytest
-from processes.cluster_process import ClusterProcess, until
+from processes.cluster_process import ClusterProcess, run, until
 from processes.gateway_process import GatewayProcess
 from processes.worker_cluster import WorkerCluster
 from programs.linux_calls import pidfd_open, pidfd_send_signal
@@ -84,3 +85,27 @@ async def test_sighup_stops_a_node_cleanly(tmp_path):
         os.kill(cluster.pid("n1"), SIGHUP)
         await cluster.up.ended()
         assert "(exit status 0)" in cluster.up.all_output()
+
+
+INTERRUPTED_IMPORT = """
+import os, signal
+from dynamo.entrypoints import dynamo_node
+from dynamo_node.runtime import daemon
+
+def import_routes():
+    os.kill(os.getpid(), signal.SIGINT)
+    raise ImportError("a library of the console is missing")
+
+daemon.import_routes = import_routes
+dynamo_node()
+"""
+
+
+async def test_ctrl_c_and_a_missing_http_library_do_not_harm_a_restart(tmp_path):
+    async with ClusterProcess(tmp_path / "data", 1, "--no-restart"):
+        pass
+    options = "run", "--config", str(tmp_path / "data/cluster.yml"), "--name", "n1"
+    for _ in range(2):
+        node = await run(sys.executable, "-c", INTERRUPTED_IMPORT, *options)
+        assert node.status == 0, node.all_output()
+        assert '"clean": true' in node.all_output()
