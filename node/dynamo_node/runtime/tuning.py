@@ -56,9 +56,9 @@ async def collect_garbage() -> None:
         if wait_s <= 0 or sys.getallocatedblocks() > GC_GROWTH * live_blocks:
             began_s = time.thread_time()
             gc.collect()
+            _return_freed_memory()
             wait_s = _draw_full_interval_s(time.thread_time() - began_s)
             live_blocks = max(live_blocks, sys.getallocatedblocks())
-            _return_freed_memory()
 
 
 def _draw_full_interval_s(took_s: float) -> float:
