@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Sequence
 from datetime import timedelta
+from math import inf
 from random import Random
 from typing import Any, Protocol
 
@@ -136,9 +137,11 @@ class ClusterStore(RetryingStore):
             self._protocol = max(self._protocol, active)
             self._protocol_due_ms = self.now_ms() + PROTOCOL_RECHECK_MS
 
-    async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
+    async def find_table(
+        self, name: str, *, refresh: bool = False, deadline_ms: float = inf
+    ) -> int | None:
         if refresh or name not in self._router.view.by_name:
-            deadline_ms = self.now_ms() + choose_step_ms(MAJORITY_WAIT_MS)
+            deadline_ms = min(deadline_ms, self.now_ms() + choose_step_ms(MAJORITY_WAIT_MS))
             while not await self._look_up(name):
                 if self.now_ms() >= deadline_ms:
                     problem = f"too few nodes replied to tell whether the table {name} exists"

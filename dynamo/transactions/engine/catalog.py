@@ -193,7 +193,7 @@ class Catalog:
     async def read(self, name: str, deadline_ms: float) -> Definition | None:
         """Return the current entry, even that of a deleted table."""
         check_name(name)
-        catalog = await self._store.find_table(layout.CATALOG)
+        catalog = await self._store.find_table(layout.CATALOG, deadline_ms=deadline_ms)
         if catalog is None:
             if await self._store.is_cluster_restoring():
                 raise Failure(Code.NOT_SERVING, "the cluster is being restored; retry").error()
@@ -219,7 +219,8 @@ class Catalog:
 
     async def read_entries(self, segment: Segment, deadline_ms: float) -> list[tuple[Slot, Stored]]:
         """Return the entries as they are stored."""
-        catalog, cursor, found = await self._store.find_table(layout.CATALOG), None, []
+        catalog = await self._store.find_table(layout.CATALOG, deadline_ms=deadline_ms)
+        cursor, found = None, []
         while catalog is not None:
             page = await self._store.read_page(catalog, segment, cursor, PAGE_ITEMS, deadline_ms)
             found += page.entries

@@ -7,6 +7,7 @@ nothing was written, unless it is an OutcomeUnknown.
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
+from math import inf
 from random import Random
 from typing import NamedTuple, Protocol
 
@@ -183,8 +184,13 @@ class Store(Protocol):
     async def require_support(self) -> None:
         """Raise InvalidRequest while a node may run a release without transactional tables."""
 
-    async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
-        """Return a table's id, or None. A known name is looked up again only with `refresh`."""
+    async def find_table(
+        self, name: str, *, refresh: bool = False, deadline_ms: float = inf
+    ) -> int | None:
+        """Return a table's id, or None. A known name is looked up again only with `refresh`.
+
+        A lookup that finds no majority is not repeated after `deadline_ms`.
+        """
 
     def knows_table(self, name: str) -> bool:
         """Return whether a table existed as of the last `find_table`."""

@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import inf
 from random import Random
 from typing import TypeVar
 
@@ -98,7 +99,9 @@ class NodeStore(RetryingStore):
             await self._confirm_tables()
             self._is_supported = True
 
-    async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
+    async def find_table(
+        self, name: str, *, refresh: bool = False, deadline_ms: float = inf
+    ) -> int | None:
         if refresh or self._find_id(name) is None:
             await self._confirm_tables()
         return self._find_current_id(name)

@@ -25,11 +25,13 @@ from scenarios.availability_simulation.scenario import (
     build_simulation,
     draw_plan,
 )
+from simulator.simulated_loop import Simulation
 
 import dynamo_client
 from dynamo.errors import Code, Failure
 from dynamo.model.table_config import ConflictRule
 from dynamo.testing.cluster.store import Violation
+from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import OutcomeUnknown, Table, Unavailable, documents
 from dynamo_client._cluster.calls import Calls
 from dynamo_client._cluster.write_slots import WriteSlots
@@ -73,6 +75,19 @@ def test_a_touch_leaves_a_coordinator_that_cannot_reach_its_peers(seed):
 )
 def test_a_node_that_has_just_returned_replaces_a_stalled_one(seed):
     AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
+
+
+def test_a_table_lookup_without_a_majority_ends_with_the_callers_timeout():
+    async def scenario(simulation, db):
+        for name in "n2", "n3":
+            simulation.cluster.machines[name].kill()
+        await simulation.passing(1500)
+        started_ms = simulation.world.now
+        with pytest.raises(dynamo_client.Unavailable):
+            await db.transactions.table("orders").get("k", timeout_ms=100)
+        assert simulation.world.now - started_ms < 250
+
+    Simulation(0, ScenarioConfig(nodes=3, spares=0)).run(scenario)
 
 
 @pytest.mark.slow

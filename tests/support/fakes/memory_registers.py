@@ -8,6 +8,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
+from math import inf
 from random import Random
 from typing import Any
 from zlib import crc32
@@ -82,7 +83,9 @@ class MemoryStore(Store):
     async def require_support(self) -> None:
         """There are no older nodes."""
 
-    async def find_table(self, name: str, *, refresh: bool = False) -> int | None:
+    async def find_table(
+        self, name: str, *, refresh: bool = False, deadline_ms: float = inf
+    ) -> int | None:
         return self._cluster.ids.get(name)
 
     def knows_table(self, name: str) -> bool:
