@@ -251,7 +251,7 @@ class EngineTables:
         await self.describe(name, True, deadline_ms)
         store = self.engine.store
         if store.has_regions:
-            await store.find_table(layout.name_items(name), refresh=True)
+            await store.find_table(layout.name_items(name), refresh=True, deadline_ms=deadline_ms)
         return describe_regions(store.list_tables(), name)
 
     @_repeat_after_rewind
@@ -269,7 +269,7 @@ class EngineTables:
     @_repeat_after_rewind
     async def list_names(self, deadline_ms: float) -> list[str]:
         store = self.engine.store
-        if await store.find_table(layout.CATALOG) is None:
+        if await store.find_table(layout.CATALOG, deadline_ms=deadline_ms) is None:
             return []
         restoring = store.list_restoring()
         items = [name for name in restoring if name.startswith(ITEMS_PREFIX)]

@@ -7,6 +7,7 @@ so either it finds the item, or the operation learns of the generation and updat
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -142,7 +143,9 @@ class Catalog:
             loading = self._loading.get(ref.name)
             if loading is None or self._store.now_ms() >= deadline_ms:
                 return await self.reload(ref, deadline_ms)
-            await loading.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout((deadline_ms - self._store.now_ms()) / 1000):
+                    await loading.wait()
 
     async def reload(self, ref: TableRef, deadline_ms: float) -> OpenTable:
         """Return the current definition. Raises UnknownTable."""
@@ -311,8 +314,9 @@ class Catalog:
             await self._load(table.name, started_ms + 2 * LEASE_MS)
 
     async def _bind(self, name: str, definition: Definition, deadline_ms: float) -> OpenTable:
-        items = await self._store.find_table(layout.name_items(name), refresh=True)
-        rows = await self._store.find_table(layout.name_rows(name)) if definition.indexes else 0
+        find_table = partial(self._store.find_table, deadline_ms=deadline_ms)
+        items = await find_table(layout.name_items(name), refresh=True)
+        rows = await find_table(layout.name_rows(name)) if definition.indexes else 0
         if items is None or rows is None:
             current = await self.read(name, deadline_ms)
             if current is None or current.state != "active" or current.id != definition.id:

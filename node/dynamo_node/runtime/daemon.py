@@ -71,7 +71,7 @@ async def serve(
     stop = stop_signal()
     if not bootstrap and parent is None:
         # A returning node gets its clients at once, and the first health check would stall them.
-        with suppress(ImportError, OSError, RuntimeError):  # that health check reports it
+        with suppress(Exception):  # that health check reports it
             import_routes()
     tune_process()
     starter = None if auto is None else AutoStart(config, name, auto, stop)

@@ -94,14 +94,14 @@ from dynamo_node.runtime import daemon
 
 def import_routes():
     os.kill(os.getpid(), signal.SIGINT)
-    raise ImportError("a library of the console is missing")
+    raise AttributeError("a library of the console is for another version of Python")
 
 daemon.import_routes = import_routes
 dynamo_node()
 """
 
 
-async def test_ctrl_c_and_a_missing_http_library_do_not_harm_a_restart(tmp_path):
+async def test_ctrl_c_and_a_broken_http_library_do_not_harm_a_restart(tmp_path):
     async with ClusterProcess(tmp_path / "data", 1, "--no-restart"):
         pass
     options = "run", "--config", str(tmp_path / "data/cluster.yml"), "--name", "n1"

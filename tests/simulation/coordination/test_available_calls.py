@@ -1,5 +1,6 @@
 """The `availability` scenario passes, covers the whole client, and matches the manual."""
 
+import asyncio
 import inspect
 import re
 from functools import wraps
@@ -77,15 +78,19 @@ def test_a_node_that_has_just_returned_replaces_a_stalled_one(seed):
     AvailabilityScenario(seed, plan=draw_plan(seed)._replace(pressures=())).run()
 
 
-def test_a_table_lookup_without_a_majority_ends_with_the_callers_timeout():
+@pytest.mark.parametrize("timeouts_ms", [[100], [5000, 100]], ids=["alone", "beside a longer one"])
+def test_a_table_lookup_without_a_majority_ends_with_the_callers_timeout(timeouts_ms):
     async def scenario(simulation, db):
         for name in "n2", "n3":
             simulation.cluster.machines[name].kill()
         await simulation.passing(1500)
         started_ms = simulation.world.now
+        table = db.transactions.table("orders")
+        calls = [asyncio.ensure_future(table.get("k", timeout_ms=each)) for each in timeouts_ms]
         with pytest.raises(dynamo_client.Unavailable):
-            await db.transactions.table("orders").get("k", timeout_ms=100)
+            await calls[-1]
         assert simulation.world.now - started_ms < 250
+        await asyncio.gather(*calls, return_exceptions=True)
 
     Simulation(0, ScenarioConfig(nodes=3, spares=0)).run(scenario)
 

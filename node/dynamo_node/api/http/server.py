@@ -113,7 +113,7 @@ class MetricsHttp:
     async def _start_application(self) -> "AppRunner | None":
         try:
             await asyncio.to_thread(import_routes)
-        except (ImportError, OSError, RuntimeError) as error:  # also out of descriptors or threads
+        except Exception as error:  # a broken library, or no descriptors or threads are left
             log.error("cannot load the HTTP server", reason=str(error))
             self._loading = None
             return None
