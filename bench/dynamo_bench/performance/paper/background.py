@@ -65,11 +65,8 @@ async def background(plan: ExperimentPlan, directory: Path) -> Experiment:
             "background repair brings that node up to date. Each figure is the median of "
             f"{plan.rounds} such recoveries.\n\n"
             "dynamo-kv's throttle for background work is called the *governor*, and the table "
-            "compares recoveries with and without it. "
-            "Beside a client load as light as this one, the governor "
-            "lowers latency little, and makes the repair take longer. "
-            "`dynamo-bench "
-            "behind` tests the governor under a spike of client load."
+            "compares recoveries with and without it. `dynamo-bench behind` tests the governor "
+            "under a spike of client load."
         ),
         tables=[build_table(results)],
         machine=machine,
