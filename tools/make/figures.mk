@@ -19,7 +19,7 @@ FIGURE.cassandra = $(MEASURE) peers --only dynamo-kv,cassandra --cassandra-home 
 
 # docs/internals/benchmarks.md, and the README
 FIGURE.service-level = $(MEASURE) behind --events
-FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate 1067 --runs 1
+FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate 843 --runs 1
 FIGURE.web-workers = $(MEASURE) sync --web-workers 8 --compiled $(SHIPPED) $(IN_ROUNDS)
 FIGURE.light-load = $(MEASURE) compare --release $(RELEASE) --light $(IN_ROUNDS)
 FIGURE.work = for nodes in '' --nodes=3 --nodes=12; do $(BIN)/python tools/count_work.py $$nodes || exit; done
