@@ -30,7 +30,7 @@ LIMITS = {
     "memory_table_bytes_max": MIB,
     "watch_writes_max": 5000,
     "watch_bytes_max": MIB // 2,
-    "watched_tables_bytes_max": MIB // 4,
+    "watched_tables_bytes_max": 2 * MIB,
 }
 """Small enough to fill during the warm-up. With the defaults, these buffers grow for hours."""
 SIZE_LIMITS = {"value_bytes_max": MIB // 8, "record_bytes_max": MIB // 2}
