@@ -71,8 +71,10 @@ async def serve(
     stop = stop_signal()
     if not bootstrap and parent is None:
         # A returning node gets its clients at once, and the first health check would stall them.
-        with suppress(Exception):  # that health check reports it
+        try:
             import_routes()
+        except Exception as error:  # that health check tries again
+            log.warning("cannot load the HTTP server", reason=str(error))
     tune_process()
     starter = None if auto is None else AutoStart(config, name, auto, stop)
     find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)
