@@ -30,9 +30,12 @@ LIMITS = {
     "memory_table_bytes_max": MIB,
     "watch_writes_max": 5000,
     "watch_bytes_max": MIB // 2,
-    "watched_tables_bytes_max": 2 * MIB,
+    "watched_tables_bytes_max": MIB,
 }
-"""Small enough to fill during the warm-up. With the defaults, these buffers grow for hours."""
+"""Small enough to fill during the warm-up. With the defaults, these buffers grow for hours.
+
+The watched tables' histories must still hold a round's writes, which the consumer reads at once.
+"""
 SIZE_LIMITS = {"value_bytes_max": MIB // 8, "record_bytes_max": MIB // 2}
 """A memtable must have room for two records."""
 PAUSE_S = 0.25
