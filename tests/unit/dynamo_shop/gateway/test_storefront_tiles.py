@@ -88,9 +88,10 @@ async def test_a_tile_opens_on_a_variant_in_stock(tmp_path: Path) -> None:
         caps[1].price.units = 7
         await web.call("catalog.BatchPutProducts", products=caps)
         await web.call("inventory.Adjust", product_id="M", difference=1, request_id="new")
-        ann = await Shopper(web).register("ann")
+        ann = Shopper(web)
         ann.url = "/search?q=cap"
         await ann.reload_until("Size S 1 M 1")
+        await ann.register("ann")  # Ends on the home page, which caches the variants in the index.
         for url in ("/", "/search?q=cap", "/search?q=cap&sort=price_ascending"):
             page = await ann.open(url)
             assert "/product/S" not in page.find_links("/product/")
