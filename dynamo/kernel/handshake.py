@@ -61,6 +61,8 @@ class Accepted(NamedTuple):
 
     is_probe: bool
     clock: ClockReading | None
+    is_founded_again: bool
+    """This node started as a founder, but a peer that it first meets knew an earlier disk."""
 
 
 class Refused(NamedTuple):
@@ -203,13 +205,15 @@ class Handshake:
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot
             return Refused(f"{name}'s disk was rolled back: {me} has seen a later boot")
+        is_founders_first = core.is_founder and name not in self._boots
+        is_founded_again = is_founders_first and lineage.knows_other_disk(peer, self._me)
         self.record_boots([peer])
         if is_dialing:  # the peer has replied to this node's hello
             core.witness_wait.stop_awaiting([name])
         has_higher_name_dialed = is_dialing == (name < me)
         is_probe = has_higher_name_dialed and not (peer.learns or self._offers_newer_ring(peer))
         clock = ClockReading(peer.clock_ms, peer.time_ms, is_confirmed=peer.time_ms > 0)
-        return Accepted(is_probe, clock if peer.clock_ms else None)
+        return Accepted(is_probe, clock if peer.clock_ms else None, is_founded_again)
 
     def record_failed_dial(self, peer: NodeId, reason: str) -> None:
         """Stop awaiting a witness, unless its link to this node's last start must time out."""

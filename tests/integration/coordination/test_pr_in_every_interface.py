@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import shutil
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import grpc.aio
 import pytest
-from processes.cluster_process import free_port
+from processes.cluster_process import free_port, until
+from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
 from dynamo.config import builtin
@@ -45,6 +47,21 @@ async def test_a_node_that_is_bootstrapped_again_has_the_clusters_pr(tmp_path, m
         for node in config.nodes:
             async with connect(node.seed) as db:
                 assert db.view().table("session").pr == pr
+
+
+@pytest.mark.parametrize("bootstrap", [True, False])
+async def test_a_node_that_is_bootstrapped_alone_warns_when_a_member_returns(tmp_path, bootstrap):
+    config = replace(builtin(2), partitions=4)
+    with capture_logs() as logs:
+        async with LocalCluster(path=tmp_path, config=config) as cluster:
+            await cluster.stop("n1")
+            await cluster.stop("n2")
+            shutil.rmtree(cluster.config.node("n2").data)
+            async with running_node(cluster.config, "n2", bootstrap=bootstrap) as wiped:
+                await cluster.start("n1")
+                await until(lambda: wiped.is_linked("n1"), "a link")
+    warned = [each["peer"] for each in logs if "although its cluster existed" in each["event"]]
+    assert warned == (["n1"] if bootstrap else [])
 
 
 async def test_the_setting():
