@@ -62,7 +62,7 @@ class Accepted(NamedTuple):
     is_probe: bool
     clock: ClockReading | None
     is_founded_again: bool
-    """This node started as a founder, but a peer that it first meets knew an earlier disk."""
+    """This node has founded a cluster of its own, but the peer knew an earlier disk of it."""
 
 
 class Refused(NamedTuple):
@@ -205,8 +205,8 @@ class Handshake:
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot
             return Refused(f"{name}'s disk was rolled back: {me} has seen a later boot")
-        is_founders_first = core.is_founder and name not in self._boots
-        is_founded_again = is_founders_first and lineage.knows_other_disk(peer, self._me)
+        is_unrelated = lineage.are_unrelated(core.archive.ancestors, peer.ancestors)
+        is_founded_again = is_unrelated and lineage.knows_other_disk(peer, self._me)
         self.record_boots([peer])
         if is_dialing:  # the peer has replied to this node's hello
             core.witness_wait.stop_awaiting([name])

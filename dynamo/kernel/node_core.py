@@ -176,13 +176,12 @@ class NodeCore:
             hints=lambda: self.kernel.hints.owed() + self.kernel.components.former_owner.owed(),
             in_sync_since=lambda ms: self.kernel.components.anti_entropy.in_sync_since(ms),
         )
-        self.is_founder = membership.state.founder
-        if self.is_founder and not store.get_meta(WAS_MEMBER):
+        if membership.state.founder and not store.get_meta(WAS_MEMBER):
             upgrades.bootstrap()
         self._waits_for_vote = self.reconfiguration.waits_for_vote
         self.config = config.with_tables(self._list_tables())
         """The configuration with the current epoch's tables."""
-        if self.is_founder or self.topology.since(identity.node):
+        if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
         peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
         run = f"{identity.actor} {identity.boot_count} {identity.started_ms}"

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from clusters.recovery_cluster import SKEW_MS, TIMEOUT_MS, Cluster, run_command, use_small_segments
 from processes.cluster_process import until
+from structlog.testing import capture_logs
 
 from dynamo.storage import OsFiles
 from dynamo.storage.offline import verify_store
@@ -14,6 +15,7 @@ from dynamo_client import Conflict, backups
 from dynamo_client.cli.commands.compaction import compact
 from dynamo_client.cli.commands.repair import repair
 from dynamo_node.recovery.recover import recover_node
+from dynamo_node.runtime.assembly import running_node
 from dynamo_node.runtime.engines import open_store
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -80,6 +82,20 @@ async def test_recover_and_repair_work_across_regions(tmp_path: Path) -> None:
         assert (await db.table("cards").get("alice")).value == "canary"
         assert (await db.table("cart").get("alice")).value == "tea"
     assert find_nodes_with(tmp_path, b"canary") == {"eu1", "eu2"}
+
+
+async def test_a_recovered_founder_gets_no_warning_about_bootstrap(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2)
+    await cluster.fill()
+    cluster.move_aside("n2")
+    async with running_node(cluster.local.config, "n2", bootstrap=False):
+        pass
+    assert run_command("recover", tmp_path / "n2") == 0
+    with capture_logs() as logs:
+        async with cluster.running():
+            events = [each["event"] for each in logs]
+    assert "peer linked" in events
+    assert not [event for event in events if "--bootstrap" in event]
 
 
 async def test_recover_restores_votes_of_later_incarnations(tmp_path: Path) -> None:
