@@ -62,7 +62,7 @@ class Accepted(NamedTuple):
     is_probe: bool
     clock: ClockReading | None
     is_founded_again: bool
-    """This node has founded a cluster of its own, but the peer knew an earlier disk of it."""
+    """This node is of a newly founded cluster, but the peer knew an earlier disk of it."""
 
 
 class Refused(NamedTuple):
