@@ -30,7 +30,7 @@ LIMITS = {
     "memory_table_bytes_max": MIB,
     "watch_writes_max": 5000,
     "watch_bytes_max": MIB // 2,
-    "watched_tables_bytes_max": MIB,
+    "watched_tables_bytes_max": 2 * MIB,
 }
 """Small enough to fill during the warm-up. With the defaults, these buffers grow for hours.
 
@@ -41,6 +41,10 @@ SIZE_LIMITS = {"value_bytes_max": MIB // 8, "record_bytes_max": MIB // 2}
 PAUSE_S = 0.25
 TRANSACTION_PAUSE_S = 1.0
 """The longest pauses between a table's requests."""
+WARM_UP_SPEEDUP = 2
+"""Divides all pauses in the first third of the rounds. Besides filling the buffers, this brings
+forward a single step of 2 MiB: CPython 3.11 doubles its table of interned strings after about
+40,000 short-lived entries, such as the keys of msgpack maps."""
 RETAINED_BYTES_PER_WRITE = 2 * KIB
 """What a node may keep for a day of each transactional write: its change record and tombstones."""
 ROUND_S = 180.0
@@ -51,6 +55,20 @@ VISIT_KEYS = 100
 """Visits write these in turn, so that many scans check a value before it is overwritten."""
 
 
+class _Pace:
+    """The pauses of the tables' loads, and of the visits."""
+
+    def __init__(self, scenario: Scenario) -> None:
+        self._scenario = scenario
+        self.visit_pause_s = VISIT_PAUSE_S
+
+    def set_speedup(self, speedup: int) -> None:
+        self.visit_pause_s = VISIT_PAUSE_S / speedup
+        for name, table in self._scenario.tables.items():
+            is_transactional = self._scenario.owners[name].is_transactional
+            table.pause_s = (TRANSACTION_PAUSE_S if is_transactional else PAUSE_S) / speedup
+
+
 def configure_cluster(cluster: Deployment) -> None:
     cluster.members = list(MEMBERS)
     cluster.limits = dict.fromkeys(MEMBERS, LIMITS)
@@ -59,29 +77,30 @@ def configure_cluster(cluster: Deployment) -> None:
 
 async def soak(scenario: Scenario, rng: Random, *, duration_s: float, log: Log) -> str:
     """Run rounds of a fault and a backup, and then judge the resources. Raises Violation."""
-    for name, table in scenario.tables.items():
-        table.pause_s = TRANSACTION_PAUSE_S if scenario.owners[name].is_transactional else PAUSE_S
     meter = ResourceMeter(scenario.cluster.directory / "resources.log")
     started_s = time.monotonic()
     faults = (_freeze_node, _kill_node)
     rounds = max(len(faults), round(duration_s / ROUND_S))
+    pace, warm_up_writes = _Pace(scenario), 0
     async with asyncio.TaskGroup() as group:
         sampler = group.create_task(_sample(scenario.cluster, meter, duration_s / SAMPLES))
         is_done = asyncio.Event()
-        group.create_task(_visit(scenario, is_done))
+        group.create_task(_visit(scenario, pace, is_done))
         for number, fault in zip(range(1, rounds + 1), cycle(faults)):
+            is_warm_up = number <= rounds // 3
+            pace.set_speedup(WARM_UP_SPEEDUP if is_warm_up else 1)
             for step in (fault, _back_up_and_restore):
                 detail = await step(scenario, rng)
                 await scenario.verify()
                 log(f"{time.monotonic() - started_s:6.1f} s    {detail}")
             await asyncio.sleep(started_s + duration_s * number / rounds - time.monotonic())
+            if is_warm_up:
+                warm_up_writes = _count_logged_writes(scenario)
         is_done.set()
         sampler.cancel()
-    logged_writes = sum(
-        scenario.tables[kind.name].counts["writes"] for kind in KINDS if kind.is_transactional
-    )
+    writes_per_round = (_count_logged_writes(scenario) - warm_up_writes) / (rounds - rounds // 3)
     run_s = time.monotonic() - started_s
-    trends = meter.compute_trends(run_s, logged_writes * RETAINED_BYTES_PER_WRITE)
+    trends = meter.compute_trends(run_s, int(writes_per_round * rounds * RETAINED_BYTES_PER_WRITE))
     await scenario.verify()
     log("\n".join(map(str, trends)))
     if growing := [str(trend) for trend in trends if not trend.is_level]:
@@ -89,6 +108,12 @@ async def soak(scenario: Scenario, rng: Random, *, duration_s: float, log: Log) 
     if not any(table.counts["writes on short connections"] for table in scenario.tables.values()):
         raise Violation("no write through a short connection succeeded")
     return f"{rounds} faults and restored backups; {len(trends)} resources level off"
+
+
+def _count_logged_writes(scenario: Scenario) -> int:
+    return sum(
+        scenario.tables[kind.name].counts["writes"] for kind in KINDS if kind.is_transactional
+    )
 
 
 async def _freeze_node(scenario: Scenario, rng: Random) -> str:
@@ -128,11 +153,11 @@ async def _back_up_and_restore(scenario: Scenario, rng: Random) -> str:
     return f"took and restored the backup {backup.id}"
 
 
-async def _visit(scenario: Scenario, is_done: asyncio.Event) -> None:
+async def _visit(scenario: Scenario, pace: _Pace, is_done: asyncio.Event) -> None:
     """Connect, write to each table and disconnect, repeatedly. Every other item has a short TTL."""
     kinds = [kind for kind in KINDS if kind is not DynamoDbClient]
     for number in count():
-        await asyncio.sleep(VISIT_PAUSE_S)
+        await asyncio.sleep(pace.visit_pause_s)
         if is_done.is_set():  # Cancelling a write would leave its outcome out of the model.
             return
         key = f"visit{number % VISIT_KEYS}"
