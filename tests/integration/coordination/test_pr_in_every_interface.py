@@ -52,11 +52,11 @@ async def test_a_node_that_is_bootstrapped_again_has_the_clusters_pr(tmp_path, m
 @pytest.mark.parametrize("bootstrap", [True, False])
 async def test_a_node_that_is_bootstrapped_alone_warns_when_a_member_returns(tmp_path, bootstrap):
     config = replace(builtin(2), partitions=4)
-    with capture_logs() as logs:
-        async with LocalCluster(path=tmp_path, config=config) as cluster:
-            await cluster.stop("n1")
-            await cluster.stop("n2")
-            shutil.rmtree(cluster.config.node("n2").data)
+    async with LocalCluster(path=tmp_path, config=config) as cluster:
+        await cluster.stop("n1")
+        await cluster.stop("n2")
+        shutil.rmtree(cluster.config.node("n2").data)
+        with capture_logs() as logs:
             async with running_node(cluster.config, "n2", bootstrap=bootstrap) as wiped:
                 await cluster.start("n1")
                 await until(lambda: wiped.is_linked("n1"), "a link")
