@@ -32,7 +32,7 @@ LIMITS = {
     "watch_bytes_max": MIB // 2,
     "watched_tables_bytes_max": 2 * MIB,
 }
-"""Small enough to fill during the warm-up. With the defaults, these buffers grow for hours.
+"""Small, so that they fill early. With the defaults, these buffers grow for hours.
 
 The watched tables' histories must still hold a round's writes, which the consumer reads at once.
 """
