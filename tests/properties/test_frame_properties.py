@@ -63,6 +63,7 @@ hellos = st.builds(
     limits=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
     authorization=st.text(max_size=16),
     layout=st.text(max_size=16),
+    active_protocol=st.integers(0, 1 << 62),
 )
 
 
