@@ -17,17 +17,14 @@ endef
 
 # The last release, for upgrade tests and benchmarks.
 RELEASE ?= b7f8a6c
-# The supported versions, newest first.
-PYTHON_VERSIONS := 3.14 3.13 3.12 3.11
-# Prefer a supported Python, and among those an optimized build. Distributions optimize theirs, and pyenv by
-# default does not. CI tests the distribution's, which is the oldest.
-PYTHONS := $(if $(CI),/usr/bin/python3) python3 /usr/bin/python3 $(PYTHON_VERSIONS:%=python%) python3.15
-IS_SUPPORTED := sysconfig.get_python_version() in "$(PYTHON_VERSIONS)".split()
-IS_OPTIMIZED := sys.base_prefix == "/usr" or "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
-PYTHON ?= $(shell for wanted in '$(IS_SUPPORTED) and ($(IS_OPTIMIZED))' '$(IS_SUPPORTED)' True; do for python in $(PYTHONS); do \
-    $$python -c "import ensurepip, sys, sysconfig; assert $$wanted; $(CHECK_VERSION)" 2>/dev/null && echo $$python && exit; \
-    done; done; echo python3)
-CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
+# The supported versions, newest first. .python-version has the newest for which every extra has wheels.
+PYTHON_VERSIONS := 3.15 3.14
+DEFAULT_VERSION = $(shell cat .python-version)
+# Distributions optimize their build of Python, and pyenv by default does not.
+PYTHONS = /usr/bin/python$(DEFAULT_VERSION) python$(DEFAULT_VERSION) python3 $(PYTHON_VERSIONS:%=python%)
+PYTHON ?= $(shell for python in $(PYTHONS); do \
+    $$python -c "import ensurepip; $(CHECK_VERSION)" 2>/dev/null && echo $$python && exit; done; echo python3)
+CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 14))
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -86,7 +83,7 @@ $(RUNNABLE) $(SHOP_INSTALLED) $(INSTALLED): pyproject.toml requirements.lock | $
 
 $(BIN)/pip:
 	@$(PYTHON) -c '$(CHECK_VERSION)' || { \
-	    echo "make: $(PYTHON) is missing or older than 3.11; choose another: make PYTHON=/path/to/python ..."; exit 1; }
+	    echo "make: $(PYTHON) is missing or older than 3.14; choose another: make PYTHON=/path/to/python ..."; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 
 clean:

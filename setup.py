@@ -177,13 +177,13 @@ HOT_MODULES = [
 ]
 """The modules on the path of a put or a get, in the store and in the DynamoDB gateway."""
 
-COMPILER = "mypy==2.4.1"
+COMPILER = "mypy==2.5.0"
 
 
 def patch_runtime(original: Path, directory: Path) -> None:
     """Write a file of mypyc's runtime in which `await` forwards exceptions as Python does.
 
-    mypyc calls `throw(type, value, traceback)`, which warns since Python 3.12. Where warnings are
+    mypyc calls `throw(type, value, traceback)`, which is deprecated and warns. Where warnings are
     errors, that warning would replace every cancellation.
     """
     source = (original / "misc_ops.c").read_text("utf-8")

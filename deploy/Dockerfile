@@ -1,6 +1,6 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.10.0.dev0 .
 
-# The fastest version for which lmdb has a wheel. Only amazon.ion has none, and is built below.
+# As in .python-version: the newest version for which every extra has wheels.
 ARG PYTHON_VERSION=3.14
 # Other bases must be Debian or derived from it, and have the same Python at the same path.
 ARG BUILD_BASE=docker.io/library/python:${PYTHON_VERSION}-bookworm

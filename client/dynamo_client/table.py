@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import cached_property, partial
 from typing import Any, Generic, Never, TypeAlias, Unpack
 
-from typing_extensions import TypeVar
+from typing import TypeVar
 
 from dynamo.codecs.codec import V
 from dynamo.codecs.keys import as_key

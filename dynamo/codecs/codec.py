@@ -7,7 +7,7 @@ compiled, because mypyc builds named tuples without their type parameters.
 from collections.abc import Callable
 from typing import Any, Generic, NamedTuple
 
-from typing_extensions import TypeVar
+from typing import TypeVar
 
 V = TypeVar("V", default=Any)
 """A table's values."""

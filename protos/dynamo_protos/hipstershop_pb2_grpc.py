@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos import hipstershop_pb2 as dynamo__protos_dot_hipstershop__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CartServiceStub(object):
+class CartServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -51,7 +51,7 @@ class CartServiceStub(object):
                 _registered_method=True)
 
 
-class CartServiceServicer(object):
+class CartServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def AddItem(self, request, context):
@@ -98,7 +98,7 @@ def add_CartServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CartService(object):
+class CartService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -183,7 +183,7 @@ class CartService(object):
             _registered_method=True)
 
 
-class RecommendationServiceStub(object):
+class RecommendationServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -199,7 +199,7 @@ class RecommendationServiceStub(object):
                 _registered_method=True)
 
 
-class RecommendationServiceServicer(object):
+class RecommendationServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListRecommendations(self, request, context):
@@ -224,7 +224,7 @@ def add_RecommendationServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RecommendationService(object):
+class RecommendationService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -255,7 +255,7 @@ class RecommendationService(object):
             _registered_method=True)
 
 
-class ProductCatalogServiceStub(object):
+class ProductCatalogServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -281,7 +281,7 @@ class ProductCatalogServiceStub(object):
                 _registered_method=True)
 
 
-class ProductCatalogServiceServicer(object):
+class ProductCatalogServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListProducts(self, request, context):
@@ -328,7 +328,7 @@ def add_ProductCatalogServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ProductCatalogService(object):
+class ProductCatalogService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -413,7 +413,7 @@ class ProductCatalogService(object):
             _registered_method=True)
 
 
-class ShippingServiceStub(object):
+class ShippingServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -434,7 +434,7 @@ class ShippingServiceStub(object):
                 _registered_method=True)
 
 
-class ShippingServiceServicer(object):
+class ShippingServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetQuote(self, request, context):
@@ -470,7 +470,7 @@ def add_ShippingServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ShippingService(object):
+class ShippingService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -528,7 +528,7 @@ class ShippingService(object):
             _registered_method=True)
 
 
-class CurrencyServiceStub(object):
+class CurrencyServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -549,7 +549,7 @@ class CurrencyServiceStub(object):
                 _registered_method=True)
 
 
-class CurrencyServiceServicer(object):
+class CurrencyServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetSupportedCurrencies(self, request, context):
@@ -585,7 +585,7 @@ def add_CurrencyServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CurrencyService(object):
+class CurrencyService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -643,7 +643,7 @@ class CurrencyService(object):
             _registered_method=True)
 
 
-class PaymentServiceStub(object):
+class PaymentServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -659,7 +659,7 @@ class PaymentServiceStub(object):
                 _registered_method=True)
 
 
-class PaymentServiceServicer(object):
+class PaymentServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Charge(self, request, context):
@@ -684,7 +684,7 @@ def add_PaymentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PaymentService(object):
+class PaymentService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -715,7 +715,7 @@ class PaymentService(object):
             _registered_method=True)
 
 
-class EmailServiceStub(object):
+class EmailServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -731,7 +731,7 @@ class EmailServiceStub(object):
                 _registered_method=True)
 
 
-class EmailServiceServicer(object):
+class EmailServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def SendOrderConfirmation(self, request, context):
@@ -756,7 +756,7 @@ def add_EmailServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class EmailService(object):
+class EmailService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -787,7 +787,7 @@ class EmailService(object):
             _registered_method=True)
 
 
-class CheckoutServiceStub(object):
+class CheckoutServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -803,7 +803,7 @@ class CheckoutServiceStub(object):
                 _registered_method=True)
 
 
-class CheckoutServiceServicer(object):
+class CheckoutServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PlaceOrder(self, request, context):
@@ -828,7 +828,7 @@ def add_CheckoutServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CheckoutService(object):
+class CheckoutService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
@@ -859,7 +859,7 @@ class CheckoutService(object):
             _registered_method=True)
 
 
-class AdServiceStub(object):
+class AdServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -875,7 +875,7 @@ class AdServiceStub(object):
                 _registered_method=True)
 
 
-class AdServiceServicer(object):
+class AdServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetAds(self, request, context):
@@ -900,7 +900,7 @@ def add_AdServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AdService(object):
+class AdService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos import pipeline_pb2 as dynamo__protos_dot_pipeline__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class PipelineStub(object):
+class PipelineStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -41,7 +41,7 @@ class PipelineStub(object):
                 _registered_method=True)
 
 
-class PipelineServicer(object):
+class PipelineServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Execute(self, request_iterator, context):
@@ -76,7 +76,7 @@ def add_PipelineServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Pipeline(object):
+class Pipeline:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

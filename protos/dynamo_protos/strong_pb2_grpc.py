@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos import kv_pb2 as dynamo__protos_dot_kv__pb2
 from dynamo_protos import strong_pb2 as dynamo__protos_dot_strong__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class StrongKVStub(object):
+class StrongKVStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -72,7 +72,7 @@ class StrongKVStub(object):
                 _registered_method=True)
 
 
-class StrongKVServicer(object):
+class StrongKVServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Get(self, request, context):
@@ -171,7 +171,7 @@ def add_StrongKVServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class StrongKV(object):
+class StrongKV:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos import tables_pb2 as dynamo__protos_dot_tables__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class TablesStub(object):
+class TablesStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -66,7 +66,7 @@ class TablesStub(object):
                 _registered_method=True)
 
 
-class TablesServicer(object):
+class TablesServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Create(self, request, context):
@@ -153,7 +153,7 @@ def add_TablesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Tables(object):
+class Tables:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -84,7 +84,7 @@ def test_make_help_lists_targets_that_exist(tmp_path: Path) -> None:
     assert {"run", "test"} < listed < set(re.findall(r"(?m)^([a-z-]+):", rules))
 
 
-@pytest.mark.parametrize("failing", ["3.13*aarch64-manylinux", "no-platform"])
+@pytest.mark.parametrize("failing", ["3.15*aarch64-manylinux", "no-platform"])
 def test_every_python_and_platform_needs_wheels(tmp_path: Path, failing: str) -> None:
     uv = tmp_path / "uv"
     uv.write_text(f'#!/bin/sh\necho "$@" >&2\ncase "$*" in *{failing}*) exit 1;; esac\n')

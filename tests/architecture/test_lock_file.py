@@ -21,7 +21,7 @@ LOCKED = {
     for name, version in [line.split("==")]
 }
 # The lock is resolved for the oldest supported Python.
-PLATFORM = {"python_version": "3.11", "python_full_version": "3.11.0", "sys_platform": "linux"}
+PLATFORM = {"python_version": "3.14", "python_full_version": "3.14.0", "sys_platform": "linux"}
 
 
 def find_gaps(requirements: Iterable[str], locked: dict[str, str]) -> Iterator[str]:

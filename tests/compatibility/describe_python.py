@@ -4,6 +4,7 @@ import ast
 import dis
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
@@ -119,11 +120,8 @@ def _members(cls: type) -> set[str]:
 
 
 def _signature(function: Any) -> inspect.Signature:
-    if sys.version_info < (3, 14):
-        return inspect.signature(function)
-    # Deferred annotations fail to evaluate where a method shadows a builtin, as `Files.list` does.
-    as_text = import_module("annotationlib").Format.STRING
-    return inspect.signature(function, annotation_format=as_text)
+    # Annotations may name what only a type checker imports.
+    return inspect.signature(function, annotation_format=Format.STRING)
 
 
 def _return_type(function: Any) -> Any:

@@ -1,7 +1,7 @@
 # The test stages. docs/internals/testing.md describes the main targets.
 
 LOWEST := build/lowest
-# The newest supported Python, which production is advised to use, has an environment of its own.
+# The newest supported Python has an environment of its own.
 NEWEST_PYTHON ?= python$(firstword $(PYTHON_VERSIONS))
 NEWEST := build/newest
 ON_NEWEST := --no-print-directory VENV=$(NEWEST) BUILDS=.compiled/newest
@@ -99,10 +99,10 @@ test-external: $(INSTALLED)
 test-upgrade: $(INSTALLED)
 	$(BIN)/pytest -q -s tests/upgrade
 
-# Test the code that calls libraries against their lowest declared versions. Needs Python 3.11.
+# Test the code that calls libraries against their lowest declared versions.
 # The overrides keep the test tools from upgrading those libraries.
 test-lowest:
-	python3.11 -m venv --clear $(LOWEST)
+	$(PYTHON) -m venv --clear $(LOWEST)
 	$(LOWEST)/bin/pip install --quiet --disable-pip-version-check uv
 	$(LOWEST)/bin/uv pip install --python $(LOWEST) --resolution lowest-direct -r pyproject.toml \
 	    --extra node --extra shop --extra bench --extra parquet --extra examples --extra stripe -e .
@@ -131,14 +131,16 @@ test-newest-compiled: $(NEWEST)/.prepared
 compiled-client: $(TESTED)/.built
 	@PYTHONWARNINGS=error $(PYTEST_COMPILED) -m 'not long' $(CLIENT_TESTED)
 
-# Resolves what `make test` installs, from wheels only, for each supported Python and platform.
+# Resolves what `make test` installs, from wheels only, for each platform. On a newer Python than the default,
+# only the store and its tools need wheels.
 PLATFORMS := x86_64-manylinux_2_28 aarch64-manylinux_2_28 aarch64-apple-darwin
 check-wheels: | $(BIN)/pip
 	@$(PIP_INSTALL) uv
 	@status=0; for version in $(PYTHON_VERSIONS); do for platform in $(PLATFORMS); do \
 	    echo "$@: Python $$version on $$platform"; \
+	    if [ $$version = $(DEFAULT_VERSION) ]; then extra=dev; else extra=bench; fi; \
 	    $(BIN)/uv pip compile --quiet --python $(BIN)/python --python-version $$version --python-platform $$platform \
-	        $(LOCKED_WHEELS) --extra dev pyproject.toml >/dev/null || status=1; \
+	        $(LOCKED_WHEELS) --extra $$extra pyproject.toml >/dev/null || status=1; \
 	    done; done; exit $$status
 
 check: tidy types
@@ -150,10 +152,10 @@ tidy: $(INSTALLED)
 types: $(INSTALLED)
 	@$(TIMED) $(BIN)/mypy --num-workers $(WORKERS)
 
-# CI installs a C compiler and Python's headers.
+# CI installs a C compiler.
 compiler: $(INSTALLED)
 	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! $(HAS_COMPILER) && command -v apt-get >/dev/null; then \
-	    apt-get update -q && apt-get install -qy --no-install-recommends gcc libc6-dev python3-dev; fi
+	    apt-get update -q && apt-get install -qy --no-install-recommends gcc libc6-dev; fi
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built

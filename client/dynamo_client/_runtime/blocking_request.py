@@ -17,10 +17,8 @@ from dynamo_client.errors import Closed
 
 WAS_CLOSED: Final = "the database was closed; connect again"
 
-_swap_task: Final[Any] = getattr(asyncio.tasks, "_swap_current_task", None)
-"""Python 3.14 has one current task per thread, which may be the application's. 3.11 lacks this."""
-_enter_task: Final[Any] = _swap_task or asyncio._enter_task
-_leave_task: Final[Any] = asyncio._leave_task
+_swap_task: Final[Any] = vars(asyncio.tasks)["_swap_current_task"]
+"""A thread has one current task, which may be the application's."""
 
 
 class BlockingRequest:
@@ -47,9 +45,9 @@ class BlockingRequest:
 
     def advance(self, loop: Any) -> None:
         """Run to the next `await`. A DynamoError is a result, and any other error propagates."""
-        outer_task = _swap_task and asyncio.current_task(loop)
+        outer_task = asyncio.current_task(loop)
         try:
-            _enter_task(loop, self)
+            _swap_task(loop, self)
             if self._must_cancel:
                 self._must_cancel = False
                 self._awaited = self._context.run(self._coroutine.throw, asyncio.CancelledError())
@@ -62,10 +60,7 @@ class BlockingRequest:
         except DynamoError as error:
             self._error, self.is_done = error, True
         finally:
-            if _swap_task is None:
-                _leave_task(loop, self)
-            else:
-                _swap_task(loop, outer_task)
+            _swap_task(loop, outer_task)
 
     def start_task(self) -> None:
         """Run the coroutine as a task instead of stepping it."""

@@ -23,7 +23,6 @@ MANIFEST_REMEDY = f"for the manifest of a very large backup, raise {_MANIFEST_VA
 
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
-# Before Python 3.11.5, a possessive repeat of this group keeps the text of its failed last try.
 SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*\[')
 _LINE_END = re.compile(r"[\r\n]")
 _TOKEN_CHARS = 32

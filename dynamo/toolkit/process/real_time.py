@@ -34,14 +34,16 @@ def monotonic() -> float:
     read: Callable[[], float] = system.monotonic
     if type(read) is not BuiltinFunctionType:
         read = _bypass_freezegun(read, "monotonic")
-    return read()
+    reading: float = read()
+    return reading
 
 
 def perf_counter() -> float:
     read: Callable[[], float] = system.perf_counter
     if type(read) is not BuiltinFunctionType:
         read = _bypass_freezegun(read, "perf_counter")
-    return read()
+    reading: float = read()
+    return reading
 
 
 def time_ns() -> int:

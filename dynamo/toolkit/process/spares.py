@@ -157,7 +157,7 @@ def _compact_heap() -> None:
     The gaps in the C heap are filled for good, at about 2 MB: using one would copy a whole page.
     """
     # Evicting an entry of the method cache would write to the reference count of its name.
-    getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
+    sys._clear_internal_caches()
     libc = ctypes.CDLL(None)
     for size, count in _HEAP_FILLERS:
         for _ in range(count):

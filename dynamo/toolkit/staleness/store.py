@@ -110,5 +110,5 @@ def sample_indexed(kinds: Sequence[Delays], kind: Order, random: np.random.Gener
     samples = np.empty(kind.size)
     for delays, begin, end in zip(kinds, (0, *ends[:-1]), ends, strict=True):
         if begin < end:
-            samples[order[begin:end]] = sample_delays(delays, (end - begin,), random)
+            samples[order[begin:end]] = sample_delays(delays, (int(end - begin),), random)
     return samples.reshape(kind.shape)

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import ads_pb2 as dynamo__protos_dot_shop_dot_ads__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AdsServiceStub(object):
+class AdsServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -41,7 +41,7 @@ class AdsServiceStub(object):
                 _registered_method=True)
 
 
-class AdsServiceServicer(object):
+class AdsServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetAds(self, request, context):
@@ -67,7 +67,7 @@ def add_AdsServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AdsService(object):
+class AdsService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import analytics_pb2 as dynamo__protos_dot_shop_dot_analytics__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AnalyticsServiceStub(object):
+class AnalyticsServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -41,7 +41,7 @@ class AnalyticsServiceStub(object):
                 _registered_method=True)
 
 
-class AnalyticsServiceServicer(object):
+class AnalyticsServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetKpis(self, request, context):
@@ -66,7 +66,7 @@ def add_AnalyticsServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AnalyticsService(object):
+class AnalyticsService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import cart_pb2 as dynamo__protos_dot_shop_dot_cart__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class CartServiceStub(object):
+class CartServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -92,7 +92,7 @@ class CartServiceStub(object):
                 _registered_method=True)
 
 
-class CartServiceServicer(object):
+class CartServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetCart(self, request, context):
@@ -239,7 +239,7 @@ def add_CartServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CartService(object):
+class CartService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

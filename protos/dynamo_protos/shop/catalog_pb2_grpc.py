@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import catalog_pb2 as dynamo__protos_dot_shop_dot_catalog__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CatalogServiceStub(object):
+class CatalogServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -101,7 +101,7 @@ class CatalogServiceStub(object):
                 _registered_method=True)
 
 
-class CatalogServiceServicer(object):
+class CatalogServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetProduct(self, request, context):
@@ -275,7 +275,7 @@ def add_CatalogServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CatalogService(object):
+class CatalogService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

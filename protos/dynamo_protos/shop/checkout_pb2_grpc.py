@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import checkout_pb2 as dynamo__protos_dot_shop_dot_checkout__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CheckoutServiceStub(object):
+class CheckoutServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -86,7 +86,7 @@ class CheckoutServiceStub(object):
                 _registered_method=True)
 
 
-class CheckoutServiceServicer(object):
+class CheckoutServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def CreateQuote(self, request, context):
@@ -229,7 +229,7 @@ def add_CheckoutServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CheckoutService(object):
+class CheckoutService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import clickstream_pb2 as dynamo__protos_dot_shop_dot_clickstream__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ClickstreamServiceStub(object):
+class ClickstreamServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -57,7 +57,7 @@ class ClickstreamServiceStub(object):
                 _registered_method=True)
 
 
-class ClickstreamServiceServicer(object):
+class ClickstreamServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def RecordClicks(self, request, context):
@@ -117,7 +117,7 @@ def add_ClickstreamServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ClickstreamService(object):
+class ClickstreamService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

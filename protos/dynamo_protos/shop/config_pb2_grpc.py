@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import config_pb2 as dynamo__protos_dot_shop_dot_config__pb2
 from dynamo_protos.shop import currency_pb2 as dynamo__protos_dot_shop_dot_currency__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ConfigServiceStub(object):
+class ConfigServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -72,7 +72,7 @@ class ConfigServiceStub(object):
                 _registered_method=True)
 
 
-class ConfigServiceServicer(object):
+class ConfigServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetConfig(self, request, context):
@@ -170,7 +170,7 @@ def add_ConfigServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ConfigService(object):
+class ConfigService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 from dynamo_protos.shop import currency_pb2 as dynamo__protos_dot_shop_dot_currency__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class CurrencyServiceStub(object):
+class CurrencyServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -62,7 +62,7 @@ class CurrencyServiceStub(object):
                 _registered_method=True)
 
 
-class CurrencyServiceServicer(object):
+class CurrencyServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListCurrencies(self, request, context):
@@ -136,7 +136,7 @@ def add_CurrencyServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CurrencyService(object):
+class CurrencyService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

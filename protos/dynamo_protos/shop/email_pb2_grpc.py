@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import email_pb2 as dynamo__protos_dot_shop_dot_email__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class EmailServiceStub(object):
+class EmailServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -46,7 +46,7 @@ class EmailServiceStub(object):
                 _registered_method=True)
 
 
-class EmailServiceServicer(object):
+class EmailServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def SendOrderConfirmation(self, request, context):
@@ -84,7 +84,7 @@ def add_EmailServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class EmailService(object):
+class EmailService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import experiment_pb2 as dynamo__protos_dot_shop_dot_experiment__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ExperimentServiceStub(object):
+class ExperimentServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -72,7 +72,7 @@ class ExperimentServiceStub(object):
                 _registered_method=True)
 
 
-class ExperimentServiceServicer(object):
+class ExperimentServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PutExperiment(self, request, context):
@@ -168,7 +168,7 @@ def add_ExperimentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ExperimentService(object):
+class ExperimentService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import fraud_pb2 as dynamo__protos_dot_shop_dot_fraud__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FraudServiceStub(object):
+class FraudServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -86,7 +86,7 @@ class FraudServiceStub(object):
                 _registered_method=True)
 
 
-class FraudServiceServicer(object):
+class FraudServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Evaluate(self, request, context):
@@ -217,7 +217,7 @@ def add_FraudServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FraudService(object):
+class FraudService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

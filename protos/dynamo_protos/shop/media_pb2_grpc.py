@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import media_pb2 as dynamo__protos_dot_shop_dot_media__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class MediaServiceStub(object):
+class MediaServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -61,7 +61,7 @@ class MediaServiceStub(object):
                 _registered_method=True)
 
 
-class MediaServiceServicer(object):
+class MediaServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PutChunk(self, request, context):
@@ -136,7 +136,7 @@ def add_MediaServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class MediaService(object):
+class MediaService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import notification_pb2 as dynamo__protos_dot_shop_dot_notification__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class NotificationServiceStub(object):
+class NotificationServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -62,7 +62,7 @@ class NotificationServiceStub(object):
                 _registered_method=True)
 
 
-class NotificationServiceServicer(object):
+class NotificationServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetPreferences(self, request, context):
@@ -135,7 +135,7 @@ def add_NotificationServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class NotificationService(object):
+class NotificationService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

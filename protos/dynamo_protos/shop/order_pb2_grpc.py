@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import order_pb2 as dynamo__protos_dot_shop_dot_order__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class OrderServiceStub(object):
+class OrderServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -152,7 +152,7 @@ class OrderServiceStub(object):
                 _registered_method=True)
 
 
-class OrderServiceServicer(object):
+class OrderServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ConfirmOrder(self, request, context):
@@ -459,7 +459,7 @@ def add_OrderServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class OrderService(object):
+class OrderService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -7,7 +7,7 @@ from dynamo_protos.shop import payment_pb2 as dynamo__protos_dot_shop_dot_paymen
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import vault_pb2 as dynamo__protos_dot_shop_dot_vault__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -27,7 +27,7 @@ if _version_not_supported:
     )
 
 
-class PaymentServiceStub(object):
+class PaymentServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -143,7 +143,7 @@ class PaymentServiceStub(object):
                 _registered_method=True)
 
 
-class PaymentServiceServicer(object):
+class PaymentServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def CreateIntent(self, request, context):
@@ -414,7 +414,7 @@ def add_PaymentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PaymentService(object):
+class PaymentService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

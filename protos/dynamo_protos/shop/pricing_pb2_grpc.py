@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import pricing_pb2 as dynamo__protos_dot_shop_dot_pricing__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class PricingServiceStub(object):
+class PricingServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -96,7 +96,7 @@ class PricingServiceStub(object):
                 _registered_method=True)
 
 
-class PricingServiceServicer(object):
+class PricingServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetPrices(self, request, context):
@@ -253,7 +253,7 @@ def add_PricingServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PricingService(object):
+class PricingService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

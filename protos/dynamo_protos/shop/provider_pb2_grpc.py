@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import provider_pb2 as dynamo__protos_dot_shop_dot_provider__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ProviderServiceStub(object):
+class ProviderServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -66,7 +66,7 @@ class ProviderServiceStub(object):
                 _registered_method=True)
 
 
-class ProviderServiceServicer(object):
+class ProviderServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Authorize(self, request, context):
@@ -148,7 +148,7 @@ def add_ProviderServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ProviderService(object):
+class ProviderService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import recommendation_pb2 as dynamo__protos_dot_shop_dot_recommendation__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class RecommendationServiceStub(object):
+class RecommendationServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -67,7 +67,7 @@ class RecommendationServiceStub(object):
                 _registered_method=True)
 
 
-class RecommendationServiceServicer(object):
+class RecommendationServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def ListRecommendations(self, request, context):
@@ -151,7 +151,7 @@ def add_RecommendationServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RecommendationService(object):
+class RecommendationService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import replenishment_pb2 as dynamo__protos_dot_shop_dot_replenishment__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ReplenishmentServiceStub(object):
+class ReplenishmentServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -56,7 +56,7 @@ class ReplenishmentServiceStub(object):
                 _registered_method=True)
 
 
-class ReplenishmentServiceServicer(object):
+class ReplenishmentServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PutForecasts(self, request, context):
@@ -119,7 +119,7 @@ def add_ReplenishmentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ReplenishmentService(object):
+class ReplenishmentService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

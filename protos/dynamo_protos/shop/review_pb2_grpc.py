@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import review_pb2 as dynamo__protos_dot_shop_dot_review__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ReviewServiceStub(object):
+class ReviewServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -72,7 +72,7 @@ class ReviewServiceStub(object):
                 _registered_method=True)
 
 
-class ReviewServiceServicer(object):
+class ReviewServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PutReview(self, request, context):
@@ -170,7 +170,7 @@ def add_ReviewServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ReviewService(object):
+class ReviewService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import catalog_pb2 as dynamo__protos_dot_shop_dot_catalog__pb2
 from dynamo_protos.shop import search_pb2 as dynamo__protos_dot_shop_dot_search__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class SearchServiceStub(object):
+class SearchServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -67,7 +67,7 @@ class SearchServiceStub(object):
                 _registered_method=True)
 
 
-class SearchServiceServicer(object):
+class SearchServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Search(self, request, context):
@@ -153,7 +153,7 @@ def add_SearchServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SearchService(object):
+class SearchService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import seller_pb2 as dynamo__protos_dot_shop_dot_seller__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class SellerServiceStub(object):
+class SellerServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -97,7 +97,7 @@ class SellerServiceStub(object):
                 _registered_method=True)
 
 
-class SellerServiceServicer(object):
+class SellerServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def PutSeller(self, request, context):
@@ -255,7 +255,7 @@ def add_SellerServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SellerService(object):
+class SellerService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import shipping_pb2 as dynamo__protos_dot_shop_dot_shipping__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ShippingServiceStub(object):
+class ShippingServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -81,7 +81,7 @@ class ShippingServiceStub(object):
                 _registered_method=True)
 
 
-class ShippingServiceServicer(object):
+class ShippingServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetQuote(self, request, context):
@@ -206,7 +206,7 @@ def add_ShippingServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ShippingService(object):
+class ShippingService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

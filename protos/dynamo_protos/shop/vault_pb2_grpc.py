@@ -5,7 +5,7 @@ import warnings
 
 from dynamo_protos.shop import vault_pb2 as dynamo__protos_dot_shop_dot_vault__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class VaultServiceStub(object):
+class VaultServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -61,7 +61,7 @@ class VaultServiceStub(object):
                 _registered_method=True)
 
 
-class VaultServiceServicer(object):
+class VaultServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Tokenize(self, request, context):
@@ -140,7 +140,7 @@ def add_VaultServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class VaultService(object):
+class VaultService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -6,7 +6,7 @@ import warnings
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 from dynamo_protos.shop import wishlist_pb2 as dynamo__protos_dot_shop_dot_wishlist__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class WishlistServiceStub(object):
+class WishlistServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -77,7 +77,7 @@ class WishlistServiceStub(object):
                 _registered_method=True)
 
 
-class WishlistServiceServicer(object):
+class WishlistServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def GetWishlist(self, request, context):
@@ -183,7 +183,7 @@ def add_WishlistServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class WishlistService(object):
+class WishlistService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

@@ -26,12 +26,12 @@ _SYSTEM_SYMBOLS = (
     "$ion_shared_symbol_table",
 )
 _TOKEN = re.compile(
-    r"""(?:\s++|//[^\n\r]*+|/\*.*?\*/|(?!))*+
+    r"""(?:\s++|//[^\n\r]*+|/\*.*?\*/)*+
     (?: (?P<blob>\{\{[\w+/=\s]*+\}\})
       | (?P<mark>::|\{\{(?=\s*["'])|\{(?!\{)|[][},:(])
-      | "(?P<string>(?:[^"\\\n\r]++|\\\r\n|\\.|(?!))*+)"
-      | '''(?P<long>(?:[^'\\]++|\\.|'(?!'')|(?!))*+)'''
-      | '(?P<quoted>(?:[^'\\\n\r]++|\\\r\n|\\.|(?!))*+)'(?!')
+      | "(?P<string>(?:[^"\\\n\r]++|\\\r\n|\\.)*+)"
+      | '''(?P<long>(?:[^'\\]++|\\.|'(?!''))*+)'''
+      | '(?P<quoted>(?:[^'\\\n\r]++|\\\r\n|\\.)*+)'(?!')
       | (?P<null>null(?:\.(?:null|bool|int|float|decimal|timestamp|string|symbol|[bc]lob|struct
                             |list|sexp))?(?![\w$.]))
       | (?P<word>[A-Za-z_$][\w$]*+)
@@ -40,7 +40,6 @@ _TOKEN = re.compile(
       | (?P<other>) )""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
-"""Each `|(?!)` resets the position after a failed repetition, which Python before 3.11.5 omits."""
 _DIGITS = r"[0-9](?:_?[0-9])*"
 _DECIMAL = re.compile(rf"-?(?:0|(?!0){_DIGITS})(?:\.(?:{_DIGITS})?)?(?:[dD][+-]?[0-9]+)?")
 _RADIX = re.compile(r"-?0[xXbB][0-9a-fA-F]\w*")

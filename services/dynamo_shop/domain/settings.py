@@ -5,7 +5,7 @@ Checkout has no flag, so neither staff nor load shedding can turn it off.
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import ID_CHARS_MAX
@@ -28,20 +28,18 @@ class Setting(Generic[Value]):
         """Raises InvalidArgument."""
         kind: Any = type(self.default)
         text = text.strip().lower()
-        value: Value
         if self.choices:
             if text not in self.choices:
                 raise self._reject(text, f"one of {', '.join(self.choices)}")
-            value = kind(text == "true" if kind is bool else text)
-            return value
+            return cast(Value, kind(text == "true" if kind is bool else text))
         allowed = f"a {'whole ' * (kind is int)}number from {self.low:,g} to {self.high:,g}"
         try:
-            value = number = kind(text)
+            number = kind(text)
         except ValueError:
             raise self._reject(text, allowed) from None
         if not self.low <= number <= self.high:
             raise self._reject(text, allowed)
-        return value
+        return cast(Value, number)
 
     def _reject(self, text: str, allowed: str) -> InvalidArgument:
         return InvalidArgument(

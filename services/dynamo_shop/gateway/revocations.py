@@ -10,6 +10,7 @@ from itertools import compress, islice
 
 import structlog
 
+from dynamo_protos.shop.session_pb2 import RevokeSessionRequest
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.gateway.cookies import SIGNED_OUT, Cookies
 from dynamo_shop.runtime.failures import PERMANENT_CODES
@@ -65,7 +66,7 @@ class Revocations:
         rpc = find_rpc("session.Revoke")
         method = getattr(self._peers.stub(rpc.peer, rpc.stub), rpc.method)
         try:
-            await call_peer(method, rpc.request(session_id=session_id), TIMEOUT_MS)
+            await call_peer(method, RevokeSessionRequest(session_id=session_id), TIMEOUT_MS)
         except PeerFailed as error:
             if error.code not in PERMANENT_CODES:
                 return False

@@ -150,7 +150,7 @@ class _Http1Protocol(HttpToolsProtocol):
         super().connection_made(transport)
         self._replace_parser()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         super().data_received(data)
         while (rest := self.parser.unparsed) is not None and self._is_upgrade_ignored():
             version = self.parser.get_http_version().encode()
@@ -158,7 +158,7 @@ class _Http1Protocol(HttpToolsProtocol):
             fields = [b"%b: %b\r\n" % each for each in self.headers if each[0] != b"upgrade"]
             self._replace_parser()
             super().data_received(b"".join((line, *fields, b"\r\n")))
-            super().data_received(cast(bytes, rest))
+            super().data_received(rest)
 
     def on_headers_complete(self) -> None:
         if not self._is_upgrade_ignored():
@@ -194,7 +194,7 @@ class _BoundedProtocol(_Http1Protocol):
         self._end_head()
         super().connection_lost(exc)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         super().data_received(data)
         if self._head_timer is not None:
             self._head_bytes += len(data)

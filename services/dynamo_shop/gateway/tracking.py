@@ -9,6 +9,7 @@ import asyncio
 import re
 from collections import Counter
 from contextlib import suppress
+from typing import cast
 
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
@@ -80,7 +81,6 @@ class OrderTracking:
     async def _poll(
         self, visit: Visit, request: order_pb2.WatchOrderRequest
     ) -> order_pb2.WatchOrderResponse:
-        response: order_pb2.WatchOrderResponse
         if self._long_polls.locked():
             request.wait_ms = 1
             response = await visit.send("order.WatchOrder", request)
@@ -89,7 +89,7 @@ class OrderTracking:
             async with self._long_polls:
                 request.wait_ms = WAIT_MS
                 response = await visit.send("order.WatchOrder", request, wait_ms=WAIT_MS)
-        return response
+        return cast(order_pb2.WatchOrderResponse, response)
 
 
 async def _wait_for_disconnect(socket: WebSocket) -> None:

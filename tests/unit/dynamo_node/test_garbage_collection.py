@@ -30,8 +30,7 @@ async def test_an_old_cycle_is_freed_when_the_heap_has_grown(monkeypatch):
         await let_it_run()
         del cycle
         await let_it_run()
-        if sys.version_info < (3, 14):  # whose young collections may free old cycles
-            assert reference() is not None
+        assert reference() is not None
         ballast = [object() for _ in range(sys.getallocatedblocks() // 2)]
         await let_it_run()
         assert (reference(), bool(ballast)) == (None, True)

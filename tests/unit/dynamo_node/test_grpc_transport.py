@@ -200,20 +200,6 @@ async def open_client(service: Service, **options: int) -> AsyncIterator[FrameCl
 
 
 GZIP = {b"grpc-encoding": b"gzip"}
-OLD_GRPCIO_REFUSALS = [
-    (PREFIX.pack(0, 0xFFFFFFFF), {}, StatusCode.UNIMPLEMENTED),
-    (frame(b""), {b"grpc-timeout": b"soon"}, None),
-    (frame(b"abc", True), {b"grpc-encoding": b"snappy"}, None),
-    (frame(b""), {b":method": b"GET"}, StatusCode.UNKNOWN),
-]
-"""How the lowest supported grpcio refuses these requests. None is a reset stream."""
-
-
-def is_old_refusal(library: str, *exchange: object) -> bool:
-    is_old = library == "grpcio" and grpc.__version__.startswith("1.76.")
-    return is_old and exchange in OLD_GRPCIO_REFUSALS
-
-
 @pytest.mark.parametrize(
     ("body", "headers", "status"),
     [
@@ -238,7 +224,7 @@ async def test_an_unusual_request_leaves_the_connection_usable(
 ) -> None:
     async with open_client(service, calls_max=1, other_calls_max=0) as client:
         answer = await client.finish(client.start(b"Echo", body, headers))
-        assert answer == status or is_old_refusal(grpc_library, body, headers, answer)
+        assert answer == status
         async with asyncio.timeout(30):  # grpcio sends some statuses before the call has ended
             while (echoed := await client.echo()) == StatusCode.RESOURCE_EXHAUSTED:
                 pass
@@ -271,7 +257,7 @@ async def test_a_malformed_request_that_grpcio_answers_in_its_own_way(
         status = await client.finish(id := client.start(b"Echo", body, headers))
         answer = f"{int(client.http_statuses[id] or 0)} {status.name}" if status else "reset"
         expected = of_grpcio if grpc_library == "grpcio" else specified
-        assert answer == expected or is_old_refusal(grpc_library, body, headers, status)
+        assert answer == expected
         assert service.started == (status == StatusCode.OK)
         assert await client.echo() == StatusCode.OK
 

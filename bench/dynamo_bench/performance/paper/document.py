@@ -116,7 +116,7 @@ class Experiment(NamedTuple):
             Table(table["caption"], [Column(**each) for each in table["columns"]], table["rows"])
             for table in document["tables"]
         ]
-        return cls(**{name: document[name] for name in cls._fields} | {"tables": tables})
+        return cls(**{name: document[name] for name in cls._fields})._replace(tables=tables)
 
     def save(self, directory: Path) -> None:
         """Write NAME.json and NAME.md."""

@@ -156,4 +156,4 @@ def _deal_sizes(sizes: Sequence[tuple[int, float]], weights: Sequence[float]) ->
     ranks[order] = np.cumsum(shares) - shares / 2
     bounds = np.cumsum([share for _, share in sizes])
     chosen = np.searchsorted(bounds / bounds[-1], ranks).clip(max=len(sizes) - 1)
-    return [sizes[at][0] for at in chosen]
+    return [sizes[at][0] for at in chosen.tolist()]

@@ -103,7 +103,7 @@ class SurvivalAnalysis:
                     quorum = table.n // 2 + 1
                     settings = {"n": table.n, "r": quorum, "w": quorum, "regions": table.regions}
                     scope = {"quorum": "global"} if table.regions else {}
-                    yield self._place(TableConfig(**get_settings(each) | settings | scope))
+                    yield self._place(TableConfig(**{**get_settings(each), **settings, **scope}))
                 else:
                     yield each
 

@@ -201,7 +201,7 @@ class TableArchive:
         file = _name_file(id, attempt, MANIFEST)
         try:
             fields = check_fields(parse_json(self._location.read(file)), file, FORMAT)
-            backup = TableBackup(**fields | {"parts": [Part(*part) for part in fields["parts"]]})
+            backup = TableBackup(**{**fields, "parts": [Part(*part) for part in fields["parts"]]})
         except MissingFile:
             return None
         except (AttributeError, KeyError, TypeError, ValueError) as error:

@@ -193,7 +193,7 @@ def restore_(
         "--processes": processes is not None,
     }
     source: dict[str, Any] = {"backup": backup, "key_file": key_file, "cluster": cluster}
-    options = source | {
+    options: dict[str, Any] = source | {
         "at": at,
         "processes": processes,
         "map_regions": map_regions,

@@ -24,7 +24,6 @@ class SmtpConnections:
 
     async def send(self, host: str, port: int, mail: Message, timeout_s: float) -> None:
         """Raises SMTPException or OSError."""
-        # The library's own timeouts use `wait_for`, which can lose a cancellation in Python 3.11.
         async with asyncio.timeout(timeout_s):
             if self._idle:
                 connection, sent, timer = self._idle.pop()

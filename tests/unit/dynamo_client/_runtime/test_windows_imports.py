@@ -12,7 +12,7 @@ PROGRAM = """
 import asyncio, importlib, os, pkgutil, select, selectors, signal, socket, ssl, sys, time, uuid
 import concurrent.futures.process, ctypes, urllib.request, zoneinfo
 import pytest, rich.console, typer, typer.rich_utils  # they would call the real Windows API
-asyncio.new_event_loop().close()  # Python 3.14 chooses its platform's loop at the first use
+asyncio.new_event_loop().close()  # asyncio chooses its platform's loop at the first use
 
 for name in "fcntl resource pwd grp termios uvloop".split():
     sys.modules[name] = None

@@ -19,7 +19,8 @@ def query(
     **paging: Any,
 ) -> Records:
     """`bounds` are texts by their names in `Bounds`."""
-    table, options = db.transactions.table(model.info), paging | model.parse_bounds(index, bounds)
+    table = db.transactions.table(model.info)
+    options: dict[str, Any] = paging | model.parse_bounds(index, bounds)
     if index is None:
         return table.query(model.parse_key(key), **options)
     return table.query_index(index, model.parse_index_key(index, key), **options)
