@@ -206,7 +206,7 @@ class NodeConfig:
         """Return the native, gRPC and metrics ports to bind."""
         return self.listen_port or self.port, self.grpc_port, self.metrics_port
 
-    def as_worker(self, index: int) -> "NodeConfig":
+    def as_worker(self, index: int) -> NodeConfig:
         """Return the settings of one of the node's workers; the first has the node's own."""
         if not index:
             return self
@@ -219,7 +219,7 @@ class NodeConfig:
         )
         return worker
 
-    def list_workers(self) -> list["NodeConfig"]:
+    def list_workers(self) -> list[NodeConfig]:
         """Return the settings of each worker; of the first only, while `workers` is `auto`."""
         return [*map(self.as_worker, range(1 if self.workers == "auto" else self.workers))]
 
@@ -417,7 +417,7 @@ class ClusterConfig:
     def _tables_by_id(self) -> dict[TableId, TableConfig]:
         return {table.id: table for table in self.tables}
 
-    def with_tables(self, tables: tuple[TableConfig, ...]) -> "ClusterConfig":
+    def with_tables(self, tables: tuple[TableConfig, ...]) -> ClusterConfig:
         """Return a copy with other tables, unvalidated: N may count nodes that joined later."""
         updated = copy(self)
         for name in ("_tables", "_tables_by_id"):

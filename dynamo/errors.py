@@ -121,7 +121,7 @@ class Unavailable(DynamoError):
 
     kind = "unavailable"
 
-    def __init__(self, failure: "Failure") -> None:
+    def __init__(self, failure: Failure) -> None:
         super().__init__(failure.sentence())
         self.failure = failure
 

@@ -66,7 +66,7 @@ class Ask:
             for node in to if isinstance(to, tuple) else (to,):
                 self.pending.append((node, message[1]))
 
-    def extend(self, timeout_ms: float, enough: Enough | None = None) -> "Ask":
+    def extend(self, timeout_ms: float, enough: Enough | None = None) -> Ask:
         """Yield the result to go on waiting for the pending requests."""
         self.timeout_ms, self.enough = timeout_ms, enough
         return self
@@ -132,7 +132,7 @@ class Exchanges(Component):
         self.now_ms = now_ms
         try:
             return self._run(task, task.throw(Interrupted()))
-        except (Interrupted, StopIteration):
+        except Interrupted, StopIteration:
             return []
 
     def on_response(self, source: NodeId, response: Message, now: Instant) -> list[Decision]:

@@ -168,7 +168,7 @@ def install_lockstep(loop: NodesLoop, clock: Clock, tracer: Tracer) -> Callable[
             self._inner = inner or epoll()
 
         @staticmethod
-        def fromfd(descriptor: int) -> "Poll":
+        def fromfd(descriptor: int) -> Poll:
             return Poll(epoll.fromfd(descriptor))
 
         def __getattr__(self, name: str) -> Any:

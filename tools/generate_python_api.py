@@ -173,12 +173,12 @@ def _render_function(node: Function, owner: str = "") -> str:
     arguments = node.args
     positional = [*arguments.posonlyargs, *arguments.args]
     defaults = [None] * (len(positional) - len(arguments.defaults)) + list(arguments.defaults)
-    parameters = list(map(_format_parameter, positional, defaults))
+    parameters = list(map(_format_parameter, positional, defaults, strict=False))
     if positional and positional[0].arg in ("self", "cls"):
         del parameters[0]
     if arguments.vararg or arguments.kwonlyargs:
         parameters.append("*" + (_format_parameter(arguments.vararg) if arguments.vararg else ""))
-    parameters += map(_format_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    parameters += map(_format_parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=False)
     if arguments.kwarg and arguments.kwarg.arg != "unsupported":  # it only explains a refusal
         parameters.append("**" + _format_parameter(arguments.kwarg))
     keyword = "async def" if isinstance(node, ast.AsyncFunctionDef) else "def"

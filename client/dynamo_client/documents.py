@@ -195,7 +195,7 @@ class Map(Part, Generic[V]):
         """Return a field that keeps the smallest number."""
         return Minimum(self.document, (*self._path, name))
 
-    def map(self, name: str) -> "Map[V]":
+    def map(self, name: str) -> Map[V]:
         """Return a nested map."""
         return Map(self.document, (*self._path, name))
 

@@ -89,7 +89,7 @@ class LockTable(Protocol):
     codec: Codec
     _timeout_ms: float
 
-    def with_codec(self, codec: Codec) -> "LockTable":
+    def with_codec(self, codec: Codec) -> LockTable:
         """Return the same table with another codec."""
 
     async def get(self, key: Key, *, sort_key: Key) -> Any:
@@ -311,7 +311,7 @@ class Lock:
                 self._wait_ms if wait_ms is None else wait_ms,
                 is_endless=isinstance(wait_ms, DefaultWaitMs),
             )
-        except (DynamoError, asyncio.CancelledError):
+        except DynamoError, asyncio.CancelledError:
             await self._undo()
             raise
         invalidate_all()  # the previous holder may have written to any table

@@ -322,7 +322,7 @@ def check_key(key: object) -> str:
     return key
 
 
-def copy_values(values: Mapping[str, T]) -> dict[str, T]:
+def copy_values[T](values: Mapping[str, T]) -> dict[str, T]:
     """Return the argument of `set_many` as a dict. Raises InvalidRequest."""
     if not isinstance(values, Mapping):
         raise InvalidRequest(f"values must be a dict, not {type(values).__name__}")

@@ -97,7 +97,7 @@ class _Converter:
         self.aliases |= aliases.names
         return _validate(value_type, plain, by_alias=False if aliases.are_ambiguous else None)
 
-    def begin_update(self) -> "_Update":
+    def begin_update(self) -> _Update:
         return _Update(self)
 
 

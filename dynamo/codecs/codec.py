@@ -5,9 +5,7 @@ compiled, because mypyc builds named tuples without their type parameters.
 """
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple
-
-from typing import TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 V = TypeVar("V", default=Any)
 """A table's values."""

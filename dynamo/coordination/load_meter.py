@@ -121,7 +121,7 @@ class SampledRead(NamedTuple):
 class _Stream:
     """One table's requests of one kind in the current period, and which of them is sampled next."""
 
-    def __init__(self, table: "_TableMeter", kind: int, weight: float) -> None:
+    def __init__(self, table: _TableMeter, kind: int, weight: float) -> None:
         """`weight`: the part of a client's request that one item is."""
         self.table, self.kind, self.layout, self.weight = table, kind, LAYOUTS[kind], weight
         self.is_direct, self.has_values = OPERATIONS[kind] == REPLICA_READ, kind in VALUE_WRITES

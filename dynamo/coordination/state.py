@@ -122,7 +122,7 @@ class CoordinatorState:
         store: RecordStore,
         metrics: Metrics,
         collected: GcWatermarks,
-        previous: "CoordinatorState | None" = None,
+        previous: CoordinatorState | None = None,
     ) -> None:
         """Peer state, counts and fenced keys carry over from the `previous` epoch."""
         self.config, self.identity, self.store = config, identity, store

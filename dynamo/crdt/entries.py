@@ -223,7 +223,7 @@ def decode_counter_fields(payloads: Sequence[bytes]) -> list[tuple[str, int, int
     """Like `decode_rows`, but return None unless all belong to counters in the top-level map."""
     try:
         return _unpack_counter_fields(_join_as_array(payloads))
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         return None
 
 

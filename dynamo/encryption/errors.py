@@ -21,7 +21,7 @@ class NoKeyFile(KeyUnavailable):
     kind = "no key file"
 
     @staticmethod
-    def for_key(key_id: int) -> "NoKeyFile":
+    def for_key(key_id: int) -> NoKeyFile:
         """Return the error for data that needs this key."""
         return NoKeyFile(
             f"the data is encrypted with key {key_id}, but no key file was given; pass --key-file, "

@@ -33,7 +33,7 @@ class CatchUpMonitor(Component):
         state: CoordinatorState,
         copies: CopyStatus,
         swim: SwimService,
-        previous: "CatchUpMonitor | None",
+        previous: CatchUpMonitor | None,
     ) -> None:
         self._state, self._swim = state, swim
         self._ledgers = {False: copies.records, True: copies.registers}

@@ -254,7 +254,7 @@ def _is_warm_get(message: tuple[Any, ...], warm: set[int]) -> bool:
         if message[0] == REGISTER_GETS:
             return warm.issuperset(map(hash, map(register_key, message[3])))
         return message[0] == REPLICA_GET and hash(message[2]) in warm
-    except (IndexError, TypeError):
+    except IndexError, TypeError:
         return False
 
 

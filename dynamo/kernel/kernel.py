@@ -111,7 +111,7 @@ class Kernel:
         store: RecordStore,
         metrics: Metrics,
         epoch: EpochContext,
-        previous: "Kernel | None",
+        previous: Kernel | None,
     ) -> None:
         self._effects: list[Effect] = []
         self._time = _EventTime()
@@ -281,7 +281,7 @@ class Kernel:
             self._perform(component.fail_in_flight(now.monotonic_ms), now)
         return effects
 
-    def retire(self, successor: "Kernel") -> None:
+    def retire(self, successor: Kernel) -> None:
         """Handle no more messages, and free the components once nothing refers to this kernel."""
         self._handlers.clear()
         self._peer_handlers.clear()

@@ -115,7 +115,7 @@ class StoredMembership(NamedTuple):
     kept: frozenset[PartitionId] = frozenset()
     """Those that an earlier epoch of that change had copied."""
 
-    def for_new_incarnation(self) -> "StoredMembership":
+    def for_new_incarnation(self) -> StoredMembership:
         """Return the state to use after disk corruption or rollback.
 
         Promises and copies may have been lost, so the new incarnation has no vote in this epoch.

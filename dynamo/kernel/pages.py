@@ -69,7 +69,7 @@ class PageRouter:
             self._registers[copying], copying.on_copied = copies, partial(self._complete, copying)
             copying.merge = partial(self._merge_page, copying)
 
-    def continue_from(self, previous: "PageRouter") -> None:
+    def continue_from(self, previous: PageRouter) -> None:
         """Resume the scans of the previous kernel, unless it has lost a record to corruption."""
         if previous._vectors.losses:
             return

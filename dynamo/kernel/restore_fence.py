@@ -47,7 +47,7 @@ class RestoreFence(Component):
         tables: Mapping[TableId, TableConfig],
         epoch: Callable[[], int],
         is_loading: Callable[[], bool],
-        previous: "RestoreFence | None",
+        previous: RestoreFence | None,
     ) -> None:
         """`is_loading` returns whether a client of an earlier release is restoring this node."""
         self._restores, self._rewinds, self._tables = restores, rewinds, tables

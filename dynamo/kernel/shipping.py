@@ -39,7 +39,7 @@ class Shipping:
         former_owner: FormerOwnerHandoff,
         passes: Passes,
         now: Callable[[], Instant],
-        previous: "Shipping | None",
+        previous: Shipping | None,
         *,
         is_first_run: bool,
     ) -> None:

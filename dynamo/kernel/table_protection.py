@@ -275,7 +275,7 @@ def _judge_drop(internal: str, name: str, entry: bytes | None) -> str:
 def _is_envelope(payload: bytes) -> bool:
     try:
         _decode_envelope(payload)
-    except (DecodeError, RecursionError):
+    except DecodeError, RecursionError:
         return False
     return True
 
@@ -288,7 +288,7 @@ def _is_in_use(entry: bytes | None) -> bool:
     """An entry that cannot be decoded protects nothing: no client could drop its table."""
     try:
         return msgpack.decode(entry or b"", type=_Entry).state in ("creating", "active")
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         return False
 
 

@@ -77,7 +77,7 @@ def _load(store: RecordStore) -> dict[NodeId, Address]:
     try:
         data = store.get_meta(META_NAME)
         return msgspec.msgpack.decode(data, type=dict[NodeId, Address]) if data else {}
-    except (CorruptData, msgspec.DecodeError):
+    except CorruptData, msgspec.DecodeError:
         return {}  # members announce their addresses again
 
 

@@ -27,5 +27,5 @@ def load_former_members(store: RecordStore) -> list[str]:
     try:
         data = store.get_meta(META_NAME)
         return msgspec.msgpack.decode(data, type=list[str]) if data else []
-    except (CorruptData, msgspec.DecodeError):
+    except CorruptData, msgspec.DecodeError:
         return []  # The other members have them too.

@@ -210,7 +210,7 @@ class Topology(NamedTuple):
 
     @staticmethod
     @lru_cache(maxsize=4)  # all peers send the same few topologies
-    def decoded(data: bytes) -> "Topology":
+    def decoded(data: bytes) -> Topology:
         """Decode untrusted bytes. Raises InvalidRequest."""
         try:
             version, ring, target, voters, change, addresses, *extensions = _unpack_fields(data)

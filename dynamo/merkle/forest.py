@@ -61,7 +61,7 @@ class Forest:
     """The trees, and the journal of their changes since the last log group."""
 
     def __init__(
-        self, *, on_logged: Callable[[], None] | None = None, registers: "Forest | None" = None
+        self, *, on_logged: Callable[[], None] | None = None, registers: Forest | None = None
     ) -> None:
         """With `on_logged`, which follows each change of a layout, the owner must call
         `take_journal` for every log group. `registers` is told of the writes of registers."""

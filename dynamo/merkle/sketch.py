@@ -67,17 +67,17 @@ class KeySketch:
             words = struct.pack(f"<{len(deltas)}Q", *deltas)
             masks = [*map(words[::8].translate, _HAS_BIT), *map(words[1::8].translate, _HAS_BIT)]
             terms = map(compress, repeat(numbers), masks)
-            self._sums = [*map(_xor_all, terms, self._sums)]
+            self._sums = [*map(_xor_all, terms, self._sums, strict=False)]
         return self._sums
 
-    def merge(self, other: "KeySketch") -> None:
+    def merge(self, other: KeySketch) -> None:
         """XOR another sketch in: this adds its items, or removes those that are in both."""
         self._sums = [one ^ two for one, two in zip(self._sums, other._update_sums(), strict=True)]
 
     def dump(self) -> tuple[bytes, ...]:
         return tuple([_to_bytes(each) for each in self._update_sums()])
 
-    def solve(self, other: "KeySketch", deltas: list[int]) -> list[bytes] | None:
+    def solve(self, other: KeySketch, deltas: list[int]) -> list[bytes] | None:
         """Return the key that each leaf's delta stands for, or None without a unique solution."""
         if len(deltas) > UNKNOWNS_MAX:
             return None

@@ -65,7 +65,7 @@ class HashTree:
         self._hashes[FIRST_LEAF + leaf] ^= delta
         self._root ^= delta
 
-    def merge(self, other: "HashTree") -> None:
+    def merge(self, other: HashTree) -> None:
         """XOR another tree in: this adds its items, or removes those that are in both."""
         for leaf, hashed in enumerate(other._hashes[FIRST_LEAF:]):
             if hashed:
@@ -121,11 +121,11 @@ class HashTree:
         keys = self.sketch.solve(sketch, list(deltas.values()))
         return keys if keys is not None and list(map(leaf_of, keys)) == list(deltas) else None
 
-    def child_hashes(self, node: int) -> "array[int]":
+    def child_hashes(self, node: int) -> array[int]:
         first = first_child(node)
         return (self._hashes if is_leaf(first) else self._nodes())[first : first + FANOUT]
 
-    def _nodes(self) -> "array[int]":
+    def _nodes(self) -> array[int]:
         """Return all hashes, recomputing inner nodes after a change (about 50 µs)."""
         hashes = self._hashes
         if not self._folded:

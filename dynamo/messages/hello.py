@@ -1,7 +1,7 @@
 """The handshake message. `dynamo.wire.handshake` encodes it."""
 
 from collections.abc import Iterable
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 import msgpack
 
@@ -15,7 +15,6 @@ Durability = Literal["", "fsync", "interval", "memory"]
 MemberAddress = tuple[str, tuple[str, int]]
 Start = tuple[str, str, int]
 """A node's name, incarnation and boot number."""
-_Entry = TypeVar("_Entry")
 
 
 class Hello(NamedTuple):
@@ -107,7 +106,7 @@ def fit_starts(starts: Iterable[Start]) -> tuple[Start, ...]:
     return _fit(starts, _STARTS_BYTES)
 
 
-def _fit(entries: Iterable[_Entry], room: int) -> tuple[_Entry, ...]:
+def _fit[Entry](entries: Iterable[Entry], room: int) -> tuple[Entry, ...]:
     fitting = []
     for entry in entries:
         room -= len(msgpack.packb(entry))

@@ -53,7 +53,7 @@ class History(NamedTuple):
         begun = bisect_right(gaps, counter, key=_get_first)
         return not begun or gaps[begun - 1][1] < counter
 
-    def descends(self, other: "History") -> bool:
+    def descends(self, other: History) -> bool:
         """Whether the set contains all of `other`."""
         if not self.gaps:
             vector = self.vector
@@ -63,7 +63,7 @@ class History(NamedTuple):
             for actor in other.vector
         )
 
-    def union(self, other: "History") -> "History":
+    def union(self, other: History) -> History:
         if not self.gaps and not other.gaps:
             vector = dict(self.vector)
             for actor, counter in other.vector.items():
@@ -77,7 +77,7 @@ class History(NamedTuple):
             }
         )
 
-    def with_dot(self, actor: Actor, counter: int, forgotten_up_to: int = 0) -> "History":
+    def with_dot(self, actor: Actor, counter: int, forgotten_up_to: int = 0) -> History:
         """Return the history with a new highest dot of `actor`.
 
         An actor issues dots in order, so the skipped ones count as seen, except those up to
@@ -91,14 +91,14 @@ class History(NamedTuple):
         gap = (highest + 1, min(forgotten_up_to, counter - 1))
         return History(vector, {**self.gaps, actor: (*self.gaps.get(actor, ()), gap)})
 
-    def with_lone_dot(self, actor: Actor, counter: int) -> "History":
+    def with_lone_dot(self, actor: Actor, counter: int) -> History:
         """Return the history with exactly one more dot; skipped dots become a gap."""
         if not self.vector and counter > 1:
             return new_tuple(History, ({actor: counter}, {actor: ((1, counter - 1),)}))
         single = _from_missing({actor: ((1, counter - 1), (counter + 1, COUNTER_INFINITY))})
         return self.union(single)
 
-    def without(self, dots: list[Dot]) -> "History":
+    def without(self, dots: list[Dot]) -> History:
         if not dots:
             return self
         missing = {actor: [*self.missing(actor)] for actor in self.vector}
@@ -107,7 +107,7 @@ class History(NamedTuple):
                 missing[actor].append((counter, counter))
         return _from_missing({actor: _merge(intervals) for actor, intervals in missing.items()})
 
-    def whole(self) -> "History":
+    def whole(self) -> History:
         """Return the history without gaps. Safe only if all owners hold the same record."""
         return History(self.vector, NO_GAPS)
 

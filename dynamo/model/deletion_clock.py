@@ -29,14 +29,14 @@ class DeletionClock(NamedTuple):
     until_ms: int = 0
 
     @staticmethod
-    def start(offset_ms: int, uptime_ms: int, saved_ms: int, delay_ms: int) -> "DeletionClock":
+    def start(offset_ms: int, uptime_ms: int, saved_ms: int, delay_ms: int) -> DeletionClock:
         """Return the first clock of a boot. `saved_ms` is the time in the previous boot, or 0."""
         downtime_ms = offset_ms - saved_ms
         if saved_ms and downtime_ms >= DOWNTIME_MS_MIN and uptime_ms < delay_ms:
             return DeletionClock(saved_ms, downtime_ms, delay_ms)
         return DeletionClock(offset_ms)
 
-    def follow(self, offset_ms: int, uptime_ms: int, delay_ms: int) -> "DeletionClock":
+    def follow(self, offset_ms: int, uptime_ms: int, delay_ms: int) -> DeletionClock:
         """Return the clock after observing an offset of the cluster time."""
         jump_ms = offset_ms - self.offset_ms
         if jump_ms < JUMP_MS_MIN:

@@ -7,13 +7,11 @@ See design/security.md#load-figures.
 
 from collections.abc import Iterable, Mapping
 from math import log2
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
 from dynamo.model.stale_reads import StaleCounts
-
-T = TypeVar("T")
 
 READ: Final = "read"
 WRITE: Final = "write"
@@ -147,7 +145,7 @@ def compute_midpoint(bucket: int) -> float:
     return 2 ** ((bucket - 0.5) / BUCKETS_PER_DOUBLING) / _UNITS if bucket else 0.0
 
 
-def add_weights(total: dict[T, float], more: Mapping[T, float], scale: float = 1.0) -> None:
+def add_weights[T](total: dict[T, float], more: Mapping[T, float], scale: float = 1.0) -> None:
     for name, weight in more.items():
         total[name] = total.get(name, 0.0) + weight * scale
 

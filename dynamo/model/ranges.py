@@ -24,7 +24,7 @@ class KeyRange(NamedTuple):
     until: ItemKey
     reverse: bool = False
 
-    def behind(self, key: ItemKey) -> "KeyRange":
+    def behind(self, key: ItemKey) -> KeyRange:
         """Return the remainder after `key`."""
         after, until, reverse = self
         return KeyRange(after, key, reverse) if reverse else KeyRange(key, until, reverse)
@@ -42,7 +42,7 @@ class KeyRange(NamedTuple):
     def holds(self, keys: list[ItemKey]) -> bool:
         """Return whether the keys are within the range, distinct and in its order."""
         bounded = [self.after, *(reversed(keys) if self.reverse else keys), self.until]
-        return not keys or all(map(lt, bounded, bounded[1:]))
+        return not keys or all(map(lt, bounded, bounded[1:], strict=False))
 
 
 class RangeScan(NamedTuple):
@@ -52,7 +52,7 @@ class RangeScan(NamedTuple):
     partitions: int = 0
     """The ring's partition count for a scan; 0 for a query."""
 
-    def behind(self, upto: ItemKey) -> "RangeScan | None":
+    def behind(self, upto: ItemKey) -> RangeScan | None:
         """Return the remainder after a page, or None.
 
         An empty `upto` means that the span ended; one in a later partition, that that one did too.
@@ -64,7 +64,7 @@ class RangeScan(NamedTuple):
             return None
         return self._replace(span=KeyRange(*table_bounds(partition, table_of_key(self.span.after))))
 
-    def resumed(self, cursor: bytes) -> "RangeScan":
+    def resumed(self, cursor: bytes) -> RangeScan:
         """Return the remainder after a cursor of the same query or scan. Raises InvalidRequest."""
         position = decode_cursor(cursor)
         span = self.span

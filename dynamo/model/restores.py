@@ -62,7 +62,7 @@ class Restores(NamedTuple):
         return self.first_id <= table < self.end_id
 
     @staticmethod
-    def from_value(value: Any) -> "Restores":
+    def from_value(value: Any) -> Restores:
         """Parse the msgpack form. Raises TypeError or ValueError."""
         open, first_id, end_id, epoch, finished = value
         restores = tuple(

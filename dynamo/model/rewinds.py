@@ -13,13 +13,11 @@ with its internal tables and its entry in the catalog, whose other entries keep 
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from dynamo.model.keys import parse_keys_of_item, table_of_key
 from dynamo.model.system_tables import shorten_name
 from dynamo.model.types import Actor, ItemKey
-
-K = TypeVar("K", int, str)
 
 CHANGES_PER_MS_MAX: Final = 100
 """More than one item or shard can take. Raising it: numbers reach 2^53, beyond which JavaScript
@@ -116,17 +114,17 @@ class Rewinds(NamedTuple):
         loss_ms = self.find_loss_ms(table)
         return Actor(f"{actor}@{loss_ms:x}") if loss_ms else actor
 
-    def of_cluster(self, wall_ms: int, *, is_torn: bool, is_one_instant: bool = False) -> "Rewinds":
+    def of_cluster(self, wall_ms: int, *, is_torn: bool, is_one_instant: bool = False) -> Rewinds:
         """Return the state after a further rewind of the cluster."""
         return Rewinds(self._choose_time_ms(wall_ms), is_torn, is_one_instant=is_one_instant)
 
-    def of_table(self, table: int, wall_ms: int) -> "Rewinds":
+    def of_table(self, table: int, wall_ms: int) -> Rewinds:
         """Return the state after the rewind of a new table."""
         return self._replace(tables=(*self.tables, (table, self._choose_time_ms(wall_ms))))
 
     def of_loss(
         self, wall_ms: int, tables: Iterable[int], catalog: int, entries: Iterable[str]
-    ) -> "Rewinds":
+    ) -> Rewinds:
         """Return the state after a rewind of some tables, and of some entries of the catalog."""
         time_ms = self._choose_time_ms(wall_ms)
         return self._replace(
@@ -136,7 +134,7 @@ class Rewinds(NamedTuple):
             entries=_update(self.entries, entries, time_ms),
         )
 
-    def without(self, table: int) -> "Rewinds":
+    def without(self, table: int) -> Rewinds:
         """Forget a dropped table. Its catalog entry stays, because its logs outlive it."""
         return self._replace(
             tables=tuple(each for each in self.tables if each[0] != table),
@@ -155,7 +153,7 @@ class Rewinds(NamedTuple):
         return self[:] if self.is_one_instant or self.loss_ms else self[:_FIELDS_OF_PROTOCOL_15]
 
     @staticmethod
-    def from_value(value: Any) -> "Rewinds":
+    def from_value(value: Any) -> Rewinds:
         """Parse the msgpack form. Raises TypeError or ValueError."""
         time_ms, is_torn, tables, *more = value
         is_one_instant, loss_ms, losses, catalog, entries, *_ = more or (False, 0, (), 0, ())
@@ -171,12 +169,12 @@ class Rewinds(NamedTuple):
         )
 
 
-def _look_up(times: tuple[tuple[K, int], ...], key: K) -> int:
+def _look_up[K: (int, str)](times: tuple[tuple[K, int], ...], key: K) -> int:
     at = bisect_left(times, (key, 0))
     return times[at][1] if at < len(times) and times[at][0] == key else 0
 
 
-def _update(
+def _update[K: (int, str)](
     times: tuple[tuple[K, int], ...], keys: Iterable[K], time_ms: int
 ) -> tuple[tuple[K, int], ...]:
     return tuple(sorted((dict(times) | dict.fromkeys(keys, time_ms)).items()))

@@ -142,7 +142,7 @@ class Schema(NamedTuple):
             return tables
         return _effective_tables(tables, self.before, self.slots, self.vacated, region)
 
-    def with_vacated(self, previous: "Schema") -> "Schema":
+    def with_vacated(self, previous: Schema) -> Schema:
         """Return the schema with the regions that its tables have left, up to `previous`."""
         if not self.slots:
             return self._replace(vacated=())
@@ -168,7 +168,7 @@ class Schema(NamedTuple):
             )
         raise InvalidRequest(f"no table is called {name!r}; there are {', '.join(names) or 'none'}")
 
-    def created(self, name: str, options: Options, holders: int, limits: Limits) -> "Schema":
+    def created(self, name: str, options: Options, holders: int, limits: Limits) -> Schema:
         """Return the schema with a new table. Raises InvalidRequest.
 
         `holders`, the number of nodes that store data, bounds N and its default.
@@ -192,7 +192,7 @@ class Schema(NamedTuple):
         table = _build_table({"name": name, "id": self.next_id, **settings}, holders, limits)
         return self._replace(tables=(*self.tables, table), next_id=self.next_id + 1)
 
-    def altered(self, name: str, options: Options, holders: int, limits: Limits) -> "Schema":
+    def altered(self, name: str, options: Options, holders: int, limits: Limits) -> Schema:
         """Return the schema with changed options; new quorums start a transition.
 
         Raises InvalidRequest.
@@ -218,7 +218,7 @@ class Schema(NamedTuple):
             before.append(previous)
         return self._replace(tables=tables, before=_sorted(before))
 
-    def without(self, name: str, id: int = 0) -> "Schema":
+    def without(self, name: str, id: int = 0) -> Schema:
         """Return the schema without a table. Raises InvalidRequest.
 
         A nonzero `id` guards against dropping a newer table of the same name.
@@ -239,7 +239,7 @@ class Schema(NamedTuple):
             rewinds=self.rewinds.without(dropped_id),
         )
 
-    def with_shadowed(self, dropped: str) -> "Schema":
+    def with_shadowed(self, dropped: str) -> Schema:
         """Return the schema that marks the transactional table with a dropped table's name."""
         items = ITEMS_PREFIX + shorten_name(dropped)
         ids = {table.id for table in self.tables if table.name == items}
@@ -249,7 +249,7 @@ class Schema(NamedTuple):
         """The cache of encoded topologies hashes it for each message, so this avoids the tables."""
         return hash((self.version, self.next_id))
 
-    def has_same_quorums(self, other: "Schema") -> bool:
+    def has_same_quorums(self, other: Schema) -> bool:
         """Return whether both use the same placements, and common tables the same quorums."""
         if self.before or other.before:
             return False
@@ -261,18 +261,18 @@ class Schema(NamedTuple):
         altered = [each for each in other.tables if own.get(each.id, each) is not each]
         return all(_quorums(own[each.id]) == _quorums(each) for each in altered)
 
-    def keeps_quorums_of(self, earlier: "Schema") -> bool:
+    def keeps_quorums_of(self, earlier: Schema) -> bool:
         """Return whether the tables that both have keep their owners, quorums and transitions."""
         own = {table.id: _quorums(table) for table in self.tables}
         return self.before == tuple(table for table in earlier.before if table.id in own) and all(
             own[table.id] == _quorums(table) for table in earlier.tables if table.id in own
         )
 
-    def finish_transitions(self) -> "Schema":
+    def finish_transitions(self) -> Schema:
         """Return the schema with all quorum transitions finished."""
         return self._replace(before=())
 
-    def finish_resizes(self, epoch: int) -> "Schema":
+    def finish_resizes(self, epoch: int) -> Schema:
         """Return the schema of the epoch in which the resized tables switch to their new N."""
         old: dict[int, int] = {each.table: each.w for each in self.resizes}
         kept = [each for each in self.resized if each[0] not in old or each[2] < old[each[0]]]
@@ -289,7 +289,7 @@ class Schema(NamedTuple):
             found[id] = (*found.get(id, ()), (epoch, size))
         return found
 
-    def cancel_resizes(self) -> "Schema":
+    def cancel_resizes(self) -> Schema:
         """Return the schema in which the resized tables have their old owners again."""
         return self._revert({resize.table for resize in self.resizes})
 
@@ -299,11 +299,11 @@ class Schema(NamedTuple):
         pairs = [(old, tables[old.id]) for old in self.before if old.regions]
         return [(old, new) for old, new in pairs if _owners(old) != _owners(new)]
 
-    def cancel_moves(self) -> "Schema":
+    def cancel_moves(self) -> Schema:
         """Return the schema in which the moving tables have their old regions again."""
         return self._revert({old.id for old, _ in self.list_moves()})
 
-    def _revert(self, ids: set[TableId]) -> "Schema":
+    def _revert(self, ids: set[TableId]) -> Schema:
         old = {table.id: table for table in self.before if table.id in ids}
         return self._replace(
             tables=tuple(revert_table(t, old[t.id]) if t.id in old else t for t in self.tables),
@@ -335,7 +335,7 @@ class Schema(NamedTuple):
         return (*value, self.resized) if self.resized else value
 
     @staticmethod
-    def unpack(data: bytes) -> "Schema":
+    def unpack(data: bytes) -> Schema:
         """Parse the result of `pack`. Raises InvalidRequest."""
         try:
             version, tables, before, *rest = split_array(data)

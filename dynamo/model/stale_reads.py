@@ -61,7 +61,7 @@ class StaleCounts(Struct):
     stale: list[float] = field(default_factory=lambda: [0.0] * len(AGES_MS))
     stale_at_r1: list[float] = field(default_factory=lambda: [0.0] * len(AGES_MS))
 
-    def add(self, other: "StaleCounts") -> None:
+    def add(self, other: StaleCounts) -> None:
         self.samples += other.samples
         self.reads += other.reads
         self.squares += other.squares

@@ -7,14 +7,11 @@ See design/membership.md#workers.
 """
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from dynamo.model.types import NodeId
 
 SEPARATOR = "+"
 WORKERS_MAX = 256
-
-Name = TypeVar("Name", bound=str)
 
 
 def name_worker(node: str, index: int) -> NodeId:
@@ -38,7 +35,7 @@ def has_workers(members: Iterable[str]) -> bool:
     return any(SEPARATOR in member for member in members)
 
 
-def group_by_node(members: Iterable[Name]) -> dict[NodeId, list[Name]]:
+def group_by_node[Name: str](members: Iterable[Name]) -> dict[NodeId, list[Name]]:
     """Return the members of each node, keeping their order."""
     groups: dict[NodeId, list[Name]] = {}
     for member in members:
@@ -51,6 +48,6 @@ def count_nodes(members: Iterable[str]) -> int:
     return len({node_of(member) for member in members})
 
 
-def one_per_node(members: Iterable[Name]) -> list[Name]:
+def one_per_node[Name: str](members: Iterable[Name]) -> list[Name]:
     """Return the first listed member of each node."""
     return [workers[0] for workers in group_by_node(members).values()]

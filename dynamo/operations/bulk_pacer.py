@@ -263,7 +263,7 @@ class BulkPacer:
         weight: int,
         until_ms: float,
         send: Callable[[], Awaitable[T]],
-    ) -> "asyncio.Future[T] | None":
+    ) -> asyncio.Future[T] | None:
         """Send a slice and wait until it ends or stalls. Return None if its turn comes too late."""
         share, left_ms = min(weight / chosen, 1.0), until_ms - self._now_ms()
         slots = ceil(share * SLOTS)

@@ -15,7 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
-from typing import Generic, NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 import mmh3
 import msgpack
@@ -42,7 +42,6 @@ it: more repeats."""
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 10.0, 500.0
 
 T = TypeVar("T")
-Position = TypeVar("Position")
 
 
 class PendingRead(NamedTuple):
@@ -56,7 +55,7 @@ class PendingRead(NamedTuple):
     is_backfill: bool
 
 
-class ItemChanges(NamedTuple, Generic[Position]):
+class ItemChanges[Position](NamedTuple):
     """The undelivered versions of one item, oldest first, and the position after them."""
 
     versions: list[PageItem]
@@ -81,7 +80,7 @@ ReadRegister: TypeAlias = Callable[[ItemKey], Awaitable[tuple[bytes | None, int,
 """A linearizable read that returns the value or None, the version, and `expires_ms`."""
 
 
-class ChangeStream(Generic[Position]):
+class ChangeStream[Position]:
     """The state of one consumer. After an error or a cancellation it resumes where it was."""
 
     def __init__(
@@ -234,7 +233,7 @@ async def read_latest(
     return ItemChanges([] if digest == position else [item], digest, expires_ms=expires_ms)
 
 
-async def read_overlapping(
+async def read_overlapping[T](
     find_table: Callable[[], TableConfig], read: Callable[[int], Awaitable[T]]
 ) -> T:
     """Call `read` with an R that overlaps every write, and again if the table's R changed since."""

@@ -16,7 +16,7 @@ _QUEUED_TOO_LONG = Failure(
     Code.DEADLINE_EXCEEDED, "timed out behind this client's other updates of the item"
 )
 
-HELD_LOCKS: ContextVar[tuple["KeyLock", ...]] = ContextVar("held_turns", default=())
+HELD_LOCKS: ContextVar[tuple[KeyLock, ...]] = ContextVar("held_turns", default=())
 """The locks of the enclosing updates. An update nested in `fn` must not wait for them."""
 RELEASES: ContextVar[list[Callable[[], None]] | None] = ContextVar("releases", default=None)
 """If set, it collects a function for each lock that is requested, which releases that lock. A
@@ -55,7 +55,7 @@ class KeyLocks:
     def __init__(self) -> None:
         self._items: dict[ItemId, KeyLock] = {}
 
-    def take(self, key: ItemId, left_ms: float) -> "LockRequest":
+    def take(self, key: ItemId, left_ms: float) -> LockRequest:
         """Return a context manager that holds an item's lock. Entering raises DeadlineExceeded."""
         return LockRequest(self._items, key, left_ms)
 
@@ -107,6 +107,6 @@ class LockRequest:
             del self._items[self._key]
 
 
-def _wake(waiter: "asyncio.Future[bool] | None", is_first: bool) -> None:
+def _wake(waiter: asyncio.Future[bool] | None, is_first: bool) -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(is_first)

@@ -8,7 +8,7 @@ See design/requests.md#sessions.
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from dynamo.errors import DynamoError, QuorumNotReached
 from dynamo.operations.scheduler import Scheduler
@@ -35,10 +35,7 @@ class ReadResult(Protocol):
         """Whether fewer than R owners answered."""
 
 
-T = TypeVar("T", bound=ReadResult)
-
-
-async def catch_up(
+async def catch_up[T: ReadResult](
     scheduler: Scheduler,
     result: T,
     check: SessionReadCheck,
@@ -77,7 +74,7 @@ async def wait_for_writes(
         await scheduler.back_off(PAUSE_MS_MAX)
 
 
-async def catch_up_batch(
+async def catch_up_batch[T: ReadResult](
     scheduler: Scheduler,
     results: list[T | DynamoError],
     checks: Sequence[SessionReadCheck],

@@ -29,7 +29,7 @@ class WatchPosition(NamedTuple):
 
     def after(
         self, response: VersionsResponse
-    ) -> "tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure":
+    ) -> tuple[list[tuple[int, bytes | None]], WatchPosition] | Failure:
         """Return the undelivered versions in a response and the position after them."""
         unseen = [
             (number, payload) for number, payload in response.versions if number > self.number

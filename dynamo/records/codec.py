@@ -210,7 +210,7 @@ def has_expired(data: bytes, now_ms: int) -> bool:
             payload is None or expiries.get(operation, NEVER) <= now_ms
             for _, _, _, operation, payload in values
         )
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         return False
 
 

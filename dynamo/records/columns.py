@@ -46,7 +46,7 @@ def decode_columns(data: bytes) -> Columns | None:
             _, mark, vector, gaps, floor, retired, retried, expiries, values = decode_expiring(body)
         else:
             return None
-    except (DecodeError, IndexError, UnicodeDecodeError, RecursionError):
+    except DecodeError, IndexError, UnicodeDecodeError, RecursionError:
         return None
     if not values or data[MARK_AT : MARK_AT + MARK_BYTES] != mark:
         return None

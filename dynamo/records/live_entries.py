@@ -43,7 +43,7 @@ def decode_live_entries(data: bytes) -> tuple[list[StoredEntry], int, int] | Non
     try:
         form = data[DIGEST_BYTES + 1]
         fields = _DECODERS[form](data[DIGEST_BYTES:])
-    except (DecodeError, LookupError, UnicodeDecodeError, RecursionError):
+    except DecodeError, LookupError, UnicodeDecodeError, RecursionError:
         return None
     values: list[StoredEntry] = fields[-1]
     entries = [value for value in values if value.payload is not None]

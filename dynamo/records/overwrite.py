@@ -130,7 +130,7 @@ def decode_single_value(data: bytes) -> SingleValueRecord | None:
             _, _, vector, _, floor, raw, retried, values = _decode_marked(data[DIGEST_BYTES:])
         else:
             return None
-    except (DecodeError, UnicodeDecodeError, RecursionError):
+    except DecodeError, UnicodeDecodeError, RecursionError:
         return None
     packed, ((_, _, stamp, operation, _),) = bytes(raw), values
     count, header_bytes = divmod(len(packed), _ENTRY_BYTES)

@@ -51,7 +51,7 @@ def decode_for_reading(data: bytes) -> Record | PlainRecord:
             record = PlainRecord(2, mark, vector, gaps, floor, ids, values)
         else:
             record = _decode(data[DIGEST_BYTES:])
-    except (DecodeError, IndexError, UnicodeDecodeError, RecursionError):
+    except DecodeError, IndexError, UnicodeDecodeError, RecursionError:
         return decode_record(data)
     (value,) = record.values
     # The vector becomes the reader's context, which must cover the value.

@@ -216,7 +216,7 @@ def _count_unfolded(record: bytes) -> int:
     try:
         values = [value for value in decode_record(record).values if value.payload]
         pairs = zip(values, decode_rows([value.payload or b"" for value in values]), strict=False)
-    except (CorruptData, InvalidRequest):
+    except CorruptData, InvalidRequest:
         return 0
     counts = Counter((value.actor, row[:-1]) for value, row in pairs if row[-2] == COUNTER)
     return max(counts.values(), default=0)

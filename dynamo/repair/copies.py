@@ -43,7 +43,7 @@ class CopyLedger:
         state: PassState,
         now: Callable[[], Instant],
         timing: Timing,
-        previous: "CopyLedger | None",
+        previous: CopyLedger | None,
         *,
         is_comparable: Callable[[NodeId], bool],
         list_behind: Callable[[NodeId], Collection[TreeName]],

@@ -35,14 +35,14 @@ class RingHistory(NamedTuple):
     """The members that the last change of the owners removed."""
 
     @staticmethod
-    def assume(base_epoch: int, *, has_moved: bool) -> "RingHistory":
+    def assume(base_epoch: int, *, has_moved: bool) -> RingHistory:
         """Return the history of an epoch whose predecessors are unknown."""
         if not has_moved:
             return RingHistory()
         return RingHistory(base_epoch, base_epoch, (), base_epoch - 1, base_epoch)
 
     @staticmethod
-    def from_value(value: Any) -> "RingHistory":
+    def from_value(value: Any) -> RingHistory:
         """Parse the msgpack form. Raises TypeError or ValueError."""
         since, previous, endangered, bulk, change, absent, wiped, removed, *_ = value
         tables = tuple(map(int, endangered))
@@ -57,7 +57,7 @@ class RingHistory(NamedTuple):
         *,
         handover_epoch: int,
         down: Iterable[NodeId],
-    ) -> "RingHistory":
+    ) -> RingHistory:
         """Return the history of the epoch that directly follows. Its number may be forced.
 
         `handover_epoch` is the first in which a bulk change could hand streams over; 0 for none.

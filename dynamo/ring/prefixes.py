@@ -48,7 +48,7 @@ class _PrefixTarget(NamedTuple):
     """Every holder's fair share of slots, rounded down and up."""
 
     @staticmethod
-    def of(holders: Sequence[Member], partitions: int, k: int) -> "_PrefixTarget":
+    def of(holders: Sequence[Member], partitions: int, k: int) -> _PrefixTarget:
         cluster = spread(holders, k)
         shares = fair_shares(cluster).items()
         return _PrefixTarget(
@@ -64,7 +64,7 @@ class _Costs(NamedTuple):
     spread: int
 
     @staticmethod
-    def of(slots: int, k: int) -> "_Costs":
+    def of(slots: int, k: int) -> _Costs:
         # Keeping a slot costs less than k for its place and k for each of k - 1 shorter prefixes;
         # a slot is in one arc of balance, which costs three units at most.
         move = slots * k * k + 1

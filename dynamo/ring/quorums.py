@@ -41,7 +41,7 @@ class OwnerQuorum:
         """Return whether any `count` owners are a quorum, so that a fast path may just count."""
         return not self.sides and count >= self.needed
 
-    def with_fallbacks(self, fallbacks: tuple[NodeId, ...]) -> "OwnerQuorum":
+    def with_fallbacks(self, fallbacks: tuple[NodeId, ...]) -> OwnerQuorum:
         """Return the quorum of a sloppy read, in which a fallback's hint counts in each ring."""
         return OwnerQuorum(self.needed, tuple([(at + fallbacks, size) for at, size in self.sides]))
 

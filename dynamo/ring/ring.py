@@ -139,7 +139,7 @@ class Ring:
                 return region
         return None
 
-    def of_region(self, name: str) -> "Ring":
+    def of_region(self, name: str) -> Ring:
         """Return one region's part as a ring without regions. Raises KeyError."""
         at = {region.name: at for at, region in enumerate(self.regions)}[name]
         region, span = self.regions[at], self._list_spans()[at]
@@ -171,7 +171,7 @@ class Ring:
         lists = enumerate(self._slice_primaries(n))
         return tuple([PartitionId(partition) for partition, owners in lists if node in owners])
 
-    def at(self, epoch: int, n_max: Placement | None = None) -> "Ring":
+    def at(self, epoch: int, n_max: Placement | None = None) -> Ring:
         """Return the same owners under another epoch and, optionally, another `widest`."""
         regions, largest = self.regions, n_max or self.n_max
         if regions and n_max is not None:
@@ -179,7 +179,7 @@ class Ring:
             largest = max([1, *[each.n_max for each in regions]])
         return Ring(epoch, self.partitions, self.members, self.owners, largest, regions)
 
-    def gains(self, before: "Ring", n: Placement) -> tuple[Move, ...]:
+    def gains(self, before: Ring, n: Placement) -> tuple[Move, ...]:
         """Return the replicas of a placement that are new since `before` and need a transfer."""
         old = before._slice_primaries(intersect(n, before.widest))
         return tuple(
@@ -232,7 +232,7 @@ class Ring:
         return (REGIONS_FORMAT, *fields, tuple(regions))
 
     @staticmethod
-    def from_value(value: object) -> "Ring":
+    def from_value(value: object) -> Ring:
         """Parse the result of `as_value`, as lists or tuples. Raises InvalidRequest."""
         # Not a starred pattern, which mypyc compiles for lists only.
         fields = list(value) if isinstance(value, list | tuple) else []
@@ -389,7 +389,7 @@ def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[Nod
         _require(isinstance(entry, list | tuple), "an owner list is not a list")
         try:
             owners.append(tuple([names[index] for index in entry]))
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise InvalidRequest("an owner list names an unknown member") from None
     return tuple(owners)
 

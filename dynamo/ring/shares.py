@@ -33,7 +33,7 @@ class FailureDomain:
 
     lo: int
     hi: int
-    children: tuple["FailureDomain", ...] = ()
+    children: tuple[FailureDomain, ...] = ()
     member: Member | None = None
     nodes: frozenset[NodeId] = frozenset()
     """The names of all members in the group."""

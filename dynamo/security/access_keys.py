@@ -28,14 +28,14 @@ class AccessKey:
     secret: str = field(repr=False)
 
     @staticmethod
-    def generate(random: bytes) -> "AccessKey":
+    def generate(random: bytes) -> AccessKey:
         """Make a key from RANDOM_BYTES cryptographically random bytes."""
         assert len(random) == RANDOM_BYTES, "wrong amount of randomness"
         letters = b32encode(random).decode()
         return AccessKey(f"DK{letters[:18]}", f"dks_{letters[18:54].lower()}")
 
     @staticmethod
-    def parse(text: str) -> "AccessKey":
+    def parse(text: str) -> AccessKey:
         """Parse `ID:SECRET`. Raises InvalidRequest, which never quotes the text."""
         id, colon, secret = text.strip().partition(":")
         if not colon:

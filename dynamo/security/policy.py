@@ -104,7 +104,7 @@ class Policy:
     def __contains__(self, fact: Fact) -> bool:
         return fact in self.facts.values()
 
-    def changed(self, actor: str, added: Iterable[Fact], removed: Iterable[Fact]) -> "Policy":
+    def changed(self, actor: str, added: Iterable[Fact], removed: Iterable[Fact]) -> Policy:
         """Return the next version. `actor` must be unique to one run of one node."""
         gone, counter = set(removed), self.version.get(actor, 0) + 1
         facts = {dot: fact for dot, fact in self.facts.items() if fact not in gone}
@@ -113,7 +113,7 @@ class Policy:
             counter += 1
         return Policy({**self.version, actor: counter}, facts)
 
-    def merged(self, other: "Policy") -> "Policy":
+    def merged(self, other: Policy) -> Policy:
         """Return the policy with the additions and removals of both."""
         facts = {
             dot: fact
@@ -128,7 +128,7 @@ class Policy:
         return Policy(version, facts)
 
     @cached_property
-    def without_removals(self) -> "Policy":
+    def without_removals(self) -> Policy:
         """The policy for backups and clients, which may be of a release without tombstones."""
         facts = {dot: fact for dot, fact in self.facts.items() if not isinstance(fact, Removal)}
         return Policy(self.version, facts)
@@ -140,7 +140,7 @@ class Policy:
         return msgspec.msgpack.encode((dict(sorted(self.version.items())), facts))
 
     @staticmethod
-    def decoded(data: bytes) -> "Policy":
+    def decoded(data: bytes) -> Policy:
         """Invert `encoded`. Raises InvalidRequest."""
         try:
             version, facts = _decode(data)

@@ -72,6 +72,6 @@ def all_take_shortcuts(shortcuts: dict[int, Shortcut], messages: list[Any]) -> b
                 for key in [row[0] for row in keys] if shortcut.is_plural else [keys]:
                     if not escape_key(key).startswith(prefixes):
                         return False
-    except (AttributeError, LookupError, TypeError):
+    except AttributeError, LookupError, TypeError:
         return False
     return True

@@ -47,7 +47,7 @@ class Files(Protocol):
     page_bytes: int
     """The page cache unit. Writing part of an uncached page makes the kernel read it first."""
 
-    def list(self) -> list[str]:
+    def list(self) -> "list[str]":
         """The names of all files, sorted."""
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:
@@ -122,7 +122,7 @@ class OsFiles:
             raise DirectoryInUse(f"{path} is in use by another process; stop it first") from error
         self._lock_status = os.fstat(self._lock)
 
-    def list(self) -> list[str]:
+    def list(self) -> "list[str]":
         """Return the names of all regular files except the lock."""
         with os.scandir(self._path) as entries:
             return sorted(e.name for e in entries if e.is_file() and e.name != "LOCK")

@@ -81,7 +81,7 @@ def enable_cached_reads(handle: int) -> bool:
     try:
         os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_RANDOM)
         read_cached(handle, 0, 1)
-    except (OSError, NotImplementedError):
+    except OSError, NotImplementedError:
         return False
     return True
 

@@ -37,20 +37,20 @@ class Acceptor(NamedTuple):
     is_vote: bool = True
     """False if the value was copied from another owner, which shows only that it was proposed."""
 
-    def promise(self, ballot: Ballot) -> "Acceptor | None":
+    def promise(self, ballot: Ballot) -> Acceptor | None:
         """Return the state after a promise, or None if a higher ballot was promised."""
         if ballot < self.promised:
             return None
         return new_tuple(Acceptor, (ballot, self.accepted, self.value, self.is_vote))
 
-    def accept(self, ballot: Ballot, value: bytes, next_counter: int) -> "Acceptor | None":
+    def accept(self, ballot: Ballot, value: bytes, next_counter: int) -> Acceptor | None:
         """Accept a value and promise the next ballot; None if a higher one was promised."""
         if ballot < self.promised:
             return None
         promised = new_tuple(Ballot, (ballot.epoch, next_counter, ballot.proposer))
         return new_tuple(Acceptor, (promised, ballot, value, True))
 
-    def copied(self, other: "Acceptor") -> "Acceptor":
+    def copied(self, other: Acceptor) -> Acceptor:
         """Merge another owner's state during a partition copy, never lowering the promise.
 
         The copy is not a vote: a majority may have promised since to reject that value.
@@ -65,7 +65,7 @@ class Acceptor(NamedTuple):
         return memoryview(pack(self)).tobytes()
 
     @staticmethod
-    def decoded(data: bytes) -> "Acceptor":
+    def decoded(data: bytes) -> Acceptor:
         """Decode a state, including the older format without `is_vote`. Raises CorruptData."""
         try:
             return new_tuple(Acceptor, astuple(unpack_acceptor(data)))

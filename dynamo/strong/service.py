@@ -237,7 +237,7 @@ class StrongCoordinator(Component):
         self._proposer.dismantle()
         clear_attributes(self._versions)
 
-    def continue_from(self, previous: "StrongCoordinator") -> None:
+    def continue_from(self, previous: StrongCoordinator) -> None:
         """Avoid the ballots that an earlier kernel used in the same base epoch."""
         self._proposer.counter = previous._proposer.counter
 

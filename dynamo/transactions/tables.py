@@ -7,7 +7,7 @@ through a class with the same methods.
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from dynamo.errors import AccessDenied, OutcomeUnknown, Unavailable, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
@@ -69,18 +69,14 @@ def needs_backfill(info: TableInfo) -> bool:
     return bool(info.building) or any(log.state not in ("enabled", "disabled") for log in info.logs)
 
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
-
-def _repeat_after_rewind(
-    call: Callable[Concatenate["EngineTables", P], Coroutine[Any, Any, R]],
-) -> Callable[Concatenate["EngineTables", P], Coroutine[Any, Any, R]]:
+def _repeat_after_rewind[**P, R](
+    call: Callable[Concatenate[EngineTables, P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate[EngineTables, P], Coroutine[Any, Any, R]]:
     """A client may learn of a rewind only from the responses to a call. Its engine then refuses to
     go on, and the next engine repeats the call, unless that may have been applied."""
 
     @wraps(call)
-    async def run(tables: "EngineTables", /, *args: P.args, **options: P.kwargs) -> R:
+    async def run(tables: EngineTables, /, *args: P.args, **options: P.kwargs) -> R:
         try:
             return await call(tables, *args, **options)
         except Unavailable as error:
@@ -98,9 +94,7 @@ def _repeat_after_rewind(
 class EngineTables:
     """Keys must be valid. `dynamo_client.Transactions` documents the methods."""
 
-    def __init__(
-        self, engine: Engine, *, renew: Callable[[], "EngineTables"] | None = None
-    ) -> None:
+    def __init__(self, engine: Engine, *, renew: Callable[[], EngineTables] | None = None) -> None:
         """`renew` returns the tables of the engine that has superseded this one."""
         self.engine, self.renew = engine, renew
 

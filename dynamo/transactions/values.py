@@ -85,7 +85,7 @@ class Record(NamedTuple, Generic[V]):
         """Identifies the order of the scan that returned it, which a restore changes; else 0."""
         return 0
 
-    def with_order(self, order: int) -> "Record[V]":
+    def with_order(self, order: int) -> Record[V]:
         """Return a copy that resumes a scan only in this order, or with 0 in any."""
         scanned = new_tuple(_ScannedRecord, self)
         scanned.order = order

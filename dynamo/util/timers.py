@@ -7,9 +7,6 @@ ignores stale tokens. Memory is bounded by the operation rate times the timeout.
 from collections.abc import Container, Hashable
 from heapq import heappop, heappush
 from math import inf
-from typing import Generic, TypeVar
-
-Token = TypeVar("Token", bound=Hashable)
 
 
 class Alarm:
@@ -33,7 +30,7 @@ class Alarm:
             self.is_outdated = True
 
 
-class TimerWheel(Generic[Token]):
+class TimerWheel[Token: Hashable]:
     """Tokens bucketed by deadline."""
 
     __slots__ = ("_alarm", "_buckets", "_grain_ms", "_order")

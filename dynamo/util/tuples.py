@@ -19,7 +19,9 @@ class _TupleConstructor(Protocol):
 new_tuple: Final = cast(_TupleConstructor, tuple.__new__)
 
 
-def list_appended(before: tuple[Kind, ...], after: tuple[Kind, ...]) -> tuple[Kind, ...] | None:
+def list_appended[Kind](
+    before: tuple[Kind, ...], after: tuple[Kind, ...]
+) -> tuple[Kind, ...] | None:
     """Return what `after` appends to `before`, or None if it differs in any other way.
 
     Elements that both share are compared by identity, which runs no Python code.

@@ -59,7 +59,7 @@ class LinkSet:
         self._timer: asyncio.TimerHandle | None = None
         self._emptied = asyncio.Event()
 
-    async def __aenter__(self) -> "LinkSet":
+    async def __aenter__(self) -> LinkSet:
         self._loop, self._refusal = asyncio.get_running_loop(), ""
         self._last_heartbeat_at = self._loop.time()
         self._timer = self._loop.call_later(self.limits.ping_interval_ms / 1000, self._heartbeat)

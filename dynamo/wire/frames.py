@@ -229,7 +229,7 @@ class FrameDecoder:
             for message in batch:
                 if type(message) is not tuple or index(message[0]) < KIND_APPLICATION_MIN:
                     self._note_control(message)
-        except (IndexError, TypeError):
+        except IndexError, TypeError:
             raise ProtocolViolation(_NO_KIND) from None
         self.frames += 1
         return [*batch]

@@ -66,15 +66,15 @@ class Callbacks(NamedTuple):
 
     hello: Callable[[Hello | None], Hello]
     """Return this side's Hello. An acceptor receives the peer's, a dialer None."""
-    on_open: Callable[["Link", Hello], None]
+    on_open: Callable[[Link, Hello], None]
     """Called after the handshake. The handler may send on the link or close it."""
-    on_messages: Callable[["Link", list[Message]], None]
+    on_messages: Callable[[Link, list[Message]], None]
     """Called with one or more application messages, in order."""
-    on_lost: Callable[["Link", str | None], None]
+    on_lost: Callable[[Link, str | None], None]
     """Called once at the end, with the reason or None if the peer gave none."""
     read_time_ms: Callable[[], int] = int
     """Return the time to report to a subscriber, or 0 while it is unknown."""
-    on_time: Callable[["Link", int], None] = _ignore
+    on_time: Callable[[Link, int], None] = _ignore
     """Called with each report after `subscribe_to_time`, before the messages that follow it."""
 
 
@@ -122,7 +122,7 @@ class Link(Sender):
         limits: LinkLimits,
         *,
         dialing: bool,
-        among: dict["Link", None] | None = None,
+        among: dict[Link, None] | None = None,
     ) -> None:
         """The link registers itself in `among` while it is connected."""
         super().__init__(limits)
@@ -184,7 +184,7 @@ class Link(Sender):
             return -1
         return int(self._transport.get_extra_info("socket").fileno())
 
-    def receive_with(self, on_messages: Callable[["Link", list[Message]], None]) -> None:
+    def receive_with(self, on_messages: Callable[[Link, list[Message]], None]) -> None:
         """Deliver all further messages to `on_messages` instead of the owner's callback."""
         self._callbacks = self._callbacks._replace(on_messages=on_messages)
 

@@ -27,7 +27,7 @@ async def _is_restoring(database: Database) -> bool:
 async def _look_up(database: Database, name: str) -> str:
     try:
         await database.transactions.describe_table(name)
-    except (UnknownTable, Overloaded):  # Another gateway would meet the same overload.
+    except UnknownTable, Overloaded:  # Another gateway would meet the same overload.
         return ""
     except DynamoError as error:
         return str(error) or type(error).__name__

@@ -51,7 +51,7 @@ def find_shared_code() -> Iterator[tuple[set[str], ast.AST]]:
 def is_rpc(name: str) -> bool:
     try:
         find_rpc(name)
-    except (LookupError, ImportError):
+    except LookupError, ImportError:
         return False
     return True
 

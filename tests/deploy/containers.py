@@ -99,7 +99,7 @@ class Engine:
         self._names: dict[str, Sequence[str]] = {}
         self._etc = root / "etc"
 
-    async def __aenter__(self) -> "Engine":
+    async def __aenter__(self) -> Engine:
         self._etc.mkdir()
         shutil.copy("/etc/ld.so.cache", self._etc)
         (self._etc / "nsswitch.conf").write_text("hosts: files\n")

@@ -59,7 +59,7 @@ def fuzz_value(text: str) -> None:
     """An accepted item is in normal form and can be sent back."""
     try:
         raw = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     with suppress(ValidationException, SerializationException):
         item = normalize_item(raw)

@@ -134,7 +134,7 @@ def mutate(data: bytes, size_max: int, seed: int) -> bytes:
         else:
             frames = mutate_value(frames, random)
         return (data[:1] + encode(hello, frames))[:size_max]
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return atheris.Mutate(data, size_max)
 
 

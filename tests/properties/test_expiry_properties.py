@@ -178,7 +178,7 @@ def test_touch_after_expiry_extends_nothing(moves: list, now: int, before: int, 
 def test_stripping_hides_nothing_that_any_replica_has_extended(moves, rule, times) -> None:
     model = run_steps(rule, moves)
     (x, y, z), join, now = model.records, model.join, max(times)
-    a, b, c = map(strip_expired, model.records, times)
+    a, b, c = map(strip_expired, model.records, times, strict=False)
     assert join(a, b) == join(b, a)
     assert join(join(a, b), c) == join(a, join(b, c))
     assert join(a, x) == x
@@ -194,7 +194,10 @@ def test_an_earlier_backup_program_can_merge_stripped_values(moves, rule, times,
     """Its merge differs only for values that differ under one dot."""
     model = run_steps(rule, moves)
     (x, y, z), join, now = model.records, model.join, max(times)
-    rows = [(bytes(8), encode_record(each)) for each in map(strip_expired, model.records, times)]
+    rows = [
+        (bytes(8), encode_record(each))
+        for each in map(strip_expired, model.records, times, strict=False)
+    ]
     page = downgrade_for_client(PROTOCOL_13, (kind, 1, tuple(rows), True, 0))
     a, b, c = (decode_record(data) for _, data in page[2])
     values = {*a.values, *b.values, *c.values}

@@ -28,7 +28,7 @@ STEPS, BEGIN, LOST = 400, 0.03, 0.05
 class Proposer:
     """Retries each operation until it is decided, then starts the next."""
 
-    def __init__(self, number: int, world: "World") -> None:
+    def __init__(self, number: int, world: World) -> None:
         self.name, self.world = f"p{number}", world
         self.counter = self.done = 0
         self.number = number

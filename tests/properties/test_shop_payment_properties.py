@@ -64,7 +64,7 @@ HAPPY_PATH = (
 class LossyProvider:
     """The provider's logic behind a network that drops and duplicates messages."""
 
-    def __init__(self, world: "PaymentMachine") -> None:
+    def __init__(self, world: PaymentMachine) -> None:
         self.world = world
         self.entries: list[bank.Entry] = []
 
@@ -227,7 +227,7 @@ class PaymentMachine(RuleBasedStateMachine):
             self.last_sequence, outcome = max(self.last_sequence, payment.sequence), "done"
         except FailedPrecondition as error:
             outcome = error.reason
-        except (ShopError, DynamoError):
+        except ShopError, DynamoError:
             return  # retried in teardown
         if outcome not in ("ILLEGAL_TRANSITION", "AMOUNT_EXCEEDED"):  # not final
             assert self.outcomes.setdefault(id, outcome) == outcome

@@ -151,7 +151,7 @@ class MembershipChanger:
         return not failure
 
     @asynccontextmanager
-    async def _disturb(self, victim: str | None, monitor: "ChangeMonitor") -> AsyncIterator[None]:
+    async def _disturb(self, victim: str | None, monitor: ChangeMonitor) -> AsyncIterator[None]:
         """Once the change starts, kill the victim and run `during_change`; on exit, await both."""
 
         async def disturb() -> None:
@@ -170,7 +170,7 @@ class MembershipChanger:
             with suppress(asyncio.CancelledError):
                 await disturbing
 
-    async def _kill(self, name: str, monitor: "ChangeMonitor") -> None:
+    async def _kill(self, name: str, monitor: ChangeMonitor) -> None:
         await self._nodes.by_name[name].kill()
         self._disruptions.append(time.monotonic())
         await monitor.note_kill(name)

@@ -69,7 +69,7 @@ class Runner:
         raise typer.Exit(0 if holds else 1)
 
 
-async def run_in_temporary_directory(parent: Path | None, execute: Execute[T]) -> T:
+async def run_in_temporary_directory[T](parent: Path | None, execute: Execute[T]) -> T:
     """Run a measurement, and delete its directory whatever happens. Raises its first error."""
     directory = _create_directory(parent)
     try:
@@ -82,7 +82,7 @@ def _create_directory(parent: Path | None) -> Path:
     return Path(tempfile.mkdtemp(prefix="dynamo-chaos-", dir=parent))
 
 
-async def _execute(directory: Path, execute: Execute[T]) -> T:
+async def _execute[T](directory: Path, execute: Execute[T]) -> T:
     try:
         async with AsyncExitStack() as stack:
             return await execute(directory, stack)

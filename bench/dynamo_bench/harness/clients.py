@@ -37,7 +37,7 @@ class ClientProcesses:
         self._count, self._directory = processes, directory
         self._processes: list[asyncio.subprocess.Process] = []
 
-    async def __aenter__(self) -> "ClientProcesses":
+    async def __aenter__(self) -> ClientProcesses:
         try:
             for number in range(1, self._count + 1):
                 self._processes.append(await self._spawn(number))

@@ -59,7 +59,7 @@ class Cluster:
         self._details: dict[str, Any] = {}
         self._has_killed = False
 
-    async def __aenter__(self) -> "Cluster":
+    async def __aenter__(self) -> Cluster:
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-bench-", dir=self._parent))
         self._port = free_base_port(nodes=self._nodes)
         try:

@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-U = TypeVar("U")
+from typing import Any
 
 
-async def for_each(
+async def for_each[T](
     items: Iterable[T], do: Callable[[T], Awaitable[object]], *, in_flight: int
 ) -> None:
     """Start `do` for each item in order, at most `in_flight` at a time."""
@@ -24,7 +21,7 @@ async def for_each(
             group.create_task(worker())
 
 
-async def run_both(one: Coroutine[Any, Any, T], other: Coroutine[Any, Any, U]) -> tuple[T, U]:
+async def run_both[T, U](one: Coroutine[Any, Any, T], other: Coroutine[Any, Any, U]) -> tuple[T, U]:
     async with _group() as group:
         tasks = group.create_task(one), group.create_task(other)
     return tasks[0].result(), tasks[1].result()

@@ -38,7 +38,7 @@ class LatencyHistogram:
         """Record a latency, clamped to the range from 1 to LATENCY_US_MAX."""
         self._counts[_find_bucket(min(max(latency_us, 1), LATENCY_US_MAX))] += count
 
-    def add(self, other: "LatencyHistogram") -> None:
+    def add(self, other: LatencyHistogram) -> None:
         self._counts.update(other._counts)
 
     def get_total_count(self) -> int:
@@ -60,7 +60,7 @@ class LatencyHistogram:
         return b64encode(_ENVELOPE.pack(_ENVELOPE_COOKIE, len(packed)) + packed)
 
     @classmethod
-    def decode(cls, encoded: str | bytes) -> "LatencyHistogram":
+    def decode(cls, encoded: str | bytes) -> LatencyHistogram:
         """Raises ValueError if the data is damaged, or has another range or precision."""
         histogram = cls()
         bucket = 0

@@ -22,7 +22,7 @@ async def fetch_page(
             with closing(writer):
                 writer.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
                 answer = (await reader.read()).decode()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return None
     head, _, body = answer.partition("\r\n\r\n")
     return body if f" {HTTPStatus.OK.value} " in head.partition("\r\n")[0] else None

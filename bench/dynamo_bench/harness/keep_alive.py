@@ -5,14 +5,12 @@ A response without a Content-Length is taken to have no body.
 
 import asyncio
 import re
-from typing import Generic, TypeVar, cast
-
-Response = TypeVar("Response")
+from typing import cast
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 
 
-class KeepAliveConnection(asyncio.Protocol, Generic[Response]):
+class KeepAliveConnection[Response](asyncio.Protocol):
     """A connection with one request in flight."""
 
     def __init__(self) -> None:

@@ -33,7 +33,7 @@ class Load:
         self._keys = keys
         self._value = os.urandom(value_bytes)
 
-    def with_table(self, table: Table) -> "Load":
+    def with_table(self, table: Table) -> Load:
         """Return a load that shares these keys and contexts but uses another connection."""
         other = Load(table, 0, 0)
         other._keys, other._value = self._keys, self._value

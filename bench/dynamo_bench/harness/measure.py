@@ -57,7 +57,7 @@ class LatencyStats(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "LatencyStats":
+    def from_json(cls, document: Mapping[str, Any]) -> LatencyStats:
         return cls(*[document[name] for name in cls._fields])
 
 
@@ -107,7 +107,7 @@ def summarize_histogram(
 
 
 async def _work(
-    operate: Operate, until: float, latencies: "array[float]", errors: Counter[str]
+    operate: Operate, until: float, latencies: array[float], errors: Counter[str]
 ) -> None:
     clock, record = time.perf_counter, latencies.append
     before, is_first = clock(), True

@@ -102,7 +102,7 @@ class NodeGroup:
         self.left: list[int] = []
         """Exit statuses of former members."""
 
-    async def __aenter__(self) -> "NodeGroup":
+    async def __aenter__(self) -> NodeGroup:
         try:
             await self.start(bootstrap=True)
         except BaseException:
@@ -152,7 +152,7 @@ class NodeGroup:
         return [*statuses, *self.left]
 
     @property
-    def _members(self) -> list["Daemon"]:
+    def _members(self) -> list[Daemon]:
         return [self.by_name[name] for name in self.names]
 
     async def _kill(self) -> None:

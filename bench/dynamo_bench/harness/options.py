@@ -2,11 +2,10 @@
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
-T = TypeVar("T")
 REPLICA_COUNTS = range(1, 10)
 """Valid replication factors."""
 
@@ -61,7 +60,7 @@ def warn_unused(context: typer.Context, names: Collection[str], reason: str) -> 
             typer.echo(f"{parameter.opts[0]} has no effect: {reason}.", err=True)
 
 
-def parse_choices(text: str, choices: Iterable[T], option: str) -> list[T]:
+def parse_choices[T](text: str, choices: Iterable[T], option: str) -> list[T]:
     """Return the listed choices without duplicates. Raises BadParameter."""
     known = {str(each): each for each in choices}
     words = dict.fromkeys(word.strip() for word in text.split(","))

@@ -41,7 +41,7 @@ class RandomCoordinator:
         self._links: list[Link] = []
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "RandomCoordinator":
+    async def __aenter__(self) -> RandomCoordinator:
         hello = Hello("client", "dynamo-bench", b"")
         callbacks = Callbacks(lambda _: hello, lambda *_: None, self._on_messages, self._lost)
         links = await self._stack.enter_async_context(LinkSet(callbacks))

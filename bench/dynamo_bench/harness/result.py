@@ -90,7 +90,7 @@ class OperationStats(NamedTuple):
         return {**self.stats.as_json(), "histogram": self.histogram}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "OperationStats":
+    def from_json(cls, document: Mapping[str, Any]) -> OperationStats:
         LatencyHistogram.decode(document["histogram"])  # Fail now, while the file can be named.
         return cls(LatencyStats.from_json(document), document["histogram"])
 
@@ -153,7 +153,7 @@ class BenchResult(NamedTuple):
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "BenchResult":
+    def from_json(cls, document: Mapping[str, Any]) -> BenchResult:
         """Raises BadResultFile for an unsupported format version."""
         if document.get("format") != FORMAT:
             raise BadResultFile(f"format {document.get('format')}, not {FORMAT}")
@@ -172,7 +172,7 @@ class BenchResult(NamedTuple):
         )
 
     @classmethod
-    def load(cls, file: Path) -> "BenchResult":
+    def load(cls, file: Path) -> BenchResult:
         """Raises BadResultFile or OSError."""
         try:
             return cls.from_json(read_json(file))

@@ -7,13 +7,9 @@ machine's speed, or work that one measurement leaves to the next, favours no sid
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from statistics import median
-from typing import TypeVar
-
-Step = TypeVar("Step", bound=Hashable)
-Sample = TypeVar("Sample")
 
 
-async def run_rounds(
+async def run_rounds[Step: Hashable, Sample](
     rounds: int,
     steps: Iterable[Step],
     measure: Callable[[Step], Awaitable[Sample]],

@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import cache
 from hashlib import blake2b
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 import uvloop
@@ -32,8 +32,6 @@ from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.tables import TableTemplate
 from dynamo_client import AccessDenied, Database, DynamoError
-
-T = TypeVar("T")
 
 PREFIX = "bench-scratch-"
 LIFETIME_S = 24 * 3600
@@ -59,7 +57,7 @@ class CannotCreate(CannotMeasure):
     """The user may not create tables."""
 
 
-def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
+def run_interruptibly[T](main: Coroutine[Any, Any, T]) -> T:
     """Run `main`. SIGTERM and SIGHUP cancel it as Ctrl-C does, so that it can clean up."""
 
     async def guarded() -> T:

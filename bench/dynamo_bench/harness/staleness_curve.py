@@ -34,7 +34,7 @@ class StalenessCurve(NamedTuple):
         return {**self._asdict(), "steps": steps, "behind": behind, "rmse": _round(self.rmse)}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "StalenessCurve":
+    def from_json(cls, document: Mapping[str, Any]) -> StalenessCurve:
         steps = [CurvePoint(**step) for step in document["steps"]]
         return cls(document["r"], document["w"], document["reads"], steps, document["behind"])
 

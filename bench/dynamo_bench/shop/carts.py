@@ -34,7 +34,7 @@ class CallFailed(Exception):
 
 
 @asynccontextmanager
-async def open_cart_load(address: str) -> "AsyncIterator[CartLoad]":
+async def open_cart_load(address: str) -> AsyncIterator[CartLoad]:
     """Yield a load, and erase its carts afterwards, also when cancelled."""
     async with grpc.aio.insecure_channel(address) as channel:
         load = CartLoad(cart_pb2_grpc.CartServiceStub(channel))

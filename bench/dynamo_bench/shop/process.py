@@ -46,7 +46,7 @@ class ShopProcess:
         self.facts: dict[str, Any] = {}
         """The content of the ready file."""
 
-    async def __aenter__(self) -> "ShopProcess":
+    async def __aenter__(self) -> ShopProcess:
         self._path = Path(tempfile.mkdtemp(prefix="dynamo-shop-", dir=self._parent))
         try:
             await self.start(self._python)
@@ -97,7 +97,7 @@ class ShopProcess:
             else:
                 pid = int(json.loads((run / f"{name}.json").read_text())["pid"])
             os.kill(pid, signal_number)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False
         return True
 

@@ -86,20 +86,20 @@ class Shoppers:
             for action, latencies_s in self._latencies_s.items()
         }
 
-    def _handler_for(self, action: str) -> "Callable[[str, _Shopper], Awaitable[None]]":
+    def _handler_for(self, action: str) -> Callable[[str, _Shopper], Awaitable[None]]:
         handler: Callable[[str, _Shopper], Awaitable[None]] = getattr(self, f"_{action}")
         return handler
 
-    async def _home(self, name: str, shopper: "_Shopper") -> None:
+    async def _home(self, name: str, shopper: _Shopper) -> None:
         request = catalog_pb2.ListFeaturedRequest()
         await self._retrier.call(self._shop.catalog.ListFeatured, request)
 
-    async def _product(self, name: str, shopper: "_Shopper") -> None:
+    async def _product(self, name: str, shopper: _Shopper) -> None:
         shopper.product_id = self._rng.choice(self._products).product_id
         request = catalog_pb2.GetProductRequest(product_id=shopper.product_id)
         await self._retrier.call(self._shop.catalog.GetProduct, request)
 
-    async def _search(self, name: str, shopper: "_Shopper") -> None:
+    async def _search(self, name: str, shopper: _Shopper) -> None:
         """Search for a product by its name, ranked for this shopper, and choose the first hit."""
         request = search_pb2.SearchRequest(
             query=self._rng.choice(self._products).name, user_id=name
@@ -108,7 +108,7 @@ class Shoppers:
             raise RetryTimeout("the search found nothing")
         shopper.product_id = hits[0].product.product_id
 
-    async def _add(self, name: str, shopper: "_Shopper") -> None:
+    async def _add(self, name: str, shopper: _Shopper) -> None:
         request = cart_pb2.AddItemRequest(
             cart_id=name,
             product_id=shopper.product_id,
@@ -117,21 +117,21 @@ class Shoppers:
         )
         await self._retrier.call(self._shop.carts.AddItem, request)
 
-    async def _recommendations(self, name: str, shopper: "_Shopper") -> None:
+    async def _recommendations(self, name: str, shopper: _Shopper) -> None:
         request = recommendation_pb2.ListRecommendationsRequest(product_ids=[shopper.product_id])
         await self._retrier.call(self._shop.recommendations.ListRecommendations, request)
 
-    async def _quote(self, name: str, shopper: "_Shopper") -> None:
+    async def _quote(self, name: str, shopper: _Shopper) -> None:
         request = checkout_pb2.CreateQuoteRequest(cart_id=name, currency_code=CURRENCY)
         await self._retrier.call(self._shop.checkout.CreateQuote, request)
 
-    async def _card(self, name: str, shopper: "_Shopper") -> None:
+    async def _card(self, name: str, shopper: _Shopper) -> None:
         request = vault_pb2.TokenizeRequest(
             number=VALID_CARD, security_code="123", expiration_year=2099, expiration_month=12
         )
         shopper.card_token = (await self._retrier.call(self._vault.Tokenize, request)).card_token
 
-    async def _checkout(self, name: str, shopper: "_Shopper") -> None:
+    async def _checkout(self, name: str, shopper: _Shopper) -> None:
         """Poll until the order is confirmed."""
         request = checkout_pb2.PlaceOrderRequest(
             idempotency_key="one",

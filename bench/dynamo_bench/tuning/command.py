@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:  # keep numpy out of --help
     from dynamo_bench.tuning.choices import QuorumChoice
     from dynamo_bench.tuning.live.recommendation import Question, Recommendation
 
-T = TypeVar("T")
 TRIALS = 200_000
 TIMEOUT_MS = 3000
 SOURCE_HINT = "For your own cluster, pass --seeds."
@@ -260,7 +259,7 @@ async def _ask_cluster(
         return await recommend(db, question._replace(demand=demand, trial=plan, measured=measured))
 
 
-def _parse_option(text: str | None, parse: Callable[[str], T], option: str) -> T | None:
+def _parse_option[T](text: str | None, parse: Callable[[str], T], option: str) -> T | None:
     from dynamo_bench.tuning.requirements import BadRequirement
 
     try:

@@ -17,7 +17,7 @@ def read_entry(table: str) -> dict[str, Any] | None:
     """Return the table's settings in the working directory's cluster.yml, if it has them."""
     try:
         return {**yaml.safe_load(CONFIG_FILE.read_text(encoding="utf-8"))["tables"][table]}
-    except (OSError, ValueError, LookupError, TypeError, yaml.YAMLError):
+    except OSError, ValueError, LookupError, TypeError, yaml.YAMLError:
         return None
 
 

@@ -81,7 +81,7 @@ class Requirements(NamedTuple):
     def limits_staleness_in_loss(self) -> bool:
         return bool(self.stale and self.tolerance and self.tolerance.nodes_or_zones)
 
-    def waive_staleness(self) -> "Requirements":
+    def waive_staleness(self) -> Requirements:
         """Return them with a staleness limit that everything meets, for a caller that judges it."""
         return self._replace(stale=self.stale and self.stale._replace(share=inf))
 

@@ -107,7 +107,7 @@ class Admission:
         self._previous_peak = peak
         return peak > BUSY_BACKLOG
 
-    def _measure(self, tick: "_Tick", peak: int, now_ms: float) -> None:
+    def _measure(self, tick: _Tick, peak: int, now_ms: float) -> None:
         self._throughput.record(0, tick.began_ms)  # starts its clock
         self._throughput.record(tick.successes, now_ms)
         is_timing_out = tick.timeouts > tick.successes

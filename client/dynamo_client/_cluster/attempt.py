@@ -87,7 +87,7 @@ class Attempt:
         self,
         router: Router,
         alternative: Peer | None,
-        get_terms: Callable[["Attempt"], FailoverTerms],
+        get_terms: Callable[[Attempt], FailoverTerms],
         now_ms: float,
     ) -> bool:
         """Apply `FailoverTimer`'s rule. Most attempts end before they need a timer or its terms."""

@@ -16,7 +16,7 @@ class TokenBucket:
 
     __slots__ = ("_burst", "_next_probe_ms", "_overflow", "_share", "_tokens")
 
-    def __init__(self, share: float, burst: float, overflow: "TokenBucket | None" = None) -> None:
+    def __init__(self, share: float, burst: float, overflow: TokenBucket | None = None) -> None:
         """`overflow` earns in place of this bucket while this one is full."""
         self._share, self._burst, self._tokens = share, burst, burst
         self._overflow = overflow

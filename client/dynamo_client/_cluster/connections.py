@@ -118,7 +118,7 @@ class ConnectionPool:
         )
         self._set = LinkSet(callbacks, limits, credentials, open_socket)
 
-    async def __aenter__(self) -> "ConnectionPool":
+    async def __aenter__(self) -> ConnectionPool:
         self._loop = asyncio.get_running_loop()
         await self._set.__aenter__()
         return self

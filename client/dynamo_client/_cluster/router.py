@@ -248,7 +248,7 @@ class Router:
         """Return whether a node is linked, or may be at any moment."""
         return self.links.has_link() or self.links.is_reconnecting()
 
-    def refresh(self) -> "asyncio.Task[None]":
+    def refresh(self) -> asyncio.Task[None]:
         """Start refreshing the view, or return the refresh in progress."""
         if self._refreshing is None or self._refreshing.done():
             loop = asyncio.get_running_loop()
@@ -337,7 +337,7 @@ class Router:
                     self._resume_clock()
             self.refresh().add_done_callback(self._recheck_doubtful_clock)  # ticks must not wait
 
-    def _recheck_doubtful_clock(self, refresh: "asyncio.Task[None]") -> None:
+    def _recheck_doubtful_clock(self, refresh: asyncio.Task[None]) -> None:
         if self.clock.is_in_doubt and not refresh.cancelled():
             self.recheck_clock()
 

@@ -33,7 +33,7 @@ class ProbeListener(NamedTuple):
     then: Callable[[bool], object]
     epoch: int
 
-    def report(self, done: "asyncio.Future[object]") -> None:
+    def report(self, done: asyncio.Future[object]) -> None:
         self.then(shows_fitness(done.result(), self.epoch))
 
 

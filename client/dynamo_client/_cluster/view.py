@@ -48,7 +48,7 @@ class View(NamedTuple):
     rewinds: Rewinds = NO_REWINDS
     """The cluster's latest return to an earlier state."""
 
-    def see_from(self, region: str, lost: Collection[str] = ()) -> "View":
+    def see_from(self, region: str, lost: Collection[str] = ()) -> View:
         """Return the view with the owners that serve a region's requests.
 
         A local table that is stored elsewhere is served by its first region that is not `lost`.

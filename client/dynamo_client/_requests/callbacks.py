@@ -7,13 +7,10 @@ client awaits it, and the blocking client refuses it.
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from traceback import walk_tb
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo.errors import InvalidRequest, reraise_interrupt
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any] | None)
 
 
 async def call_and_await(fn: Callable[[Any], Any], argument: Any) -> Any:
@@ -22,7 +19,7 @@ async def call_and_await(fn: Callable[[Any], Any], argument: Any) -> Any:
     return await result if isawaitable(result) else result
 
 
-def require_blocking(name: str, fn: F) -> F:
+def require_blocking[F: Callable[..., Any] | None](name: str, fn: F) -> F:
     """Return `fn` for the blocking client. It raises InvalidRequest if it turns out to be async."""
     if fn is None or (name == "progress" and not fn):  # backups also take False for "no reports"
         return fn
@@ -103,7 +100,7 @@ class _ResultNeeded(Exception):
         self.function, self.arguments = function, arguments
 
 
-async def run_deferred(request: Callable[[], Awaitable[T]], is_late: Callable[[], bool]) -> T:
+async def run_deferred[T](request: Callable[[], Awaitable[T]], is_late: Callable[[], bool]) -> T:
     """Repeat a request until its `Deferred` functions have results for the current values.
 
     Raises TransactionConflict if the values are still changing once `is_late()`.

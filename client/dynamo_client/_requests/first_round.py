@@ -302,7 +302,7 @@ class FirstRound:
         try:
             (response,) = received[0]
             return response if response[1] == self._id else ()
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return ()
 
     def _finish_read(self) -> None:

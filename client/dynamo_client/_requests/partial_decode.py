@@ -32,7 +32,7 @@ def decode_sole_value(data: bytes) -> SoleValue | None:
     try:
         form = data[DIGEST_BYTES + 1]
         parts: tuple[Any, ...] = _DECODERS[form](data[DIGEST_BYTES:])
-    except (DecodeError, LookupError, RecursionError):
+    except DecodeError, LookupError, RecursionError:
         return None  # the full decoder handles other shapes and reports corruption
     ((_, _, stamp, operation, payload),) = parts[-1]
     return payload, stamp, parts[-2].get(operation, NEVER) if form == EXPIRING_FORMAT else NEVER

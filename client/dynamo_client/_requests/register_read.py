@@ -56,7 +56,7 @@ class RegisterBatch:
             read.bytes_max = BATCH_BYTES_MAX
             read.is_hedged = True
 
-    def begin(self) -> "RegisterBatch":
+    def begin(self) -> RegisterBatch:
         """Send the messages."""
         if self.read is not None:
             self._calls.begin(self.read, self._calls.now_ms())

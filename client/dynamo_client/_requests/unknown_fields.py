@@ -39,7 +39,7 @@ class _Part(NamedTuple):
     known: Any
     """Its dump before the update function ran."""
     unknown: dict[Any, Any]
-    children: dict[Any, "_Part"]
+    children: dict[Any, _Part]
 
     def list_unknown(self) -> Iterator[str]:
         yield from (_name_field(self.value, key) for key in self.unknown)

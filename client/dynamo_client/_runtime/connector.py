@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo_client._runtime.loop_thread import (
@@ -101,7 +101,7 @@ class Connector:
         return connection
 
 
-class PerConnection(Generic[T]):
+class PerConnection[T]:
     """An object of the asyncio client that is created again for each new connection."""
 
     def __init__(self, connector: Connector, create: Callable[[LoopThread], T]) -> None:
@@ -147,7 +147,7 @@ def find_codec(connector: Connector, table: PerConnection[Any], requested: Codec
     return requested if connector.is_lazy else cast(Codec, table.get().codec)
 
 
-def bind_table(
+def bind_table[T](
     connector: Connector,
     name: str,
     open_table: Callable[[Database], T],

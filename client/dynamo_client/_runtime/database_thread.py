@@ -15,7 +15,7 @@ from dynamo_client._runtime.shared_loop import SharedLoop, create_loop
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
 
-_INHERITED: set["DatabaseThread"] = set()
+_INHERITED: set[DatabaseThread] = set()
 """A parent process's connections. Their finalizers would touch the parent's event loop."""
 
 

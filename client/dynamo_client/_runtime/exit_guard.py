@@ -16,9 +16,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
 from functools import lru_cache, partial, update_wrapper
-from typing import Any, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, cast
 
 _LOOKED_UP = "_looked_up_exit"
 _STACK_ENTRIES = ExitStack.enter_context.__code__, AsyncExitStack.enter_async_context.__code__
@@ -40,7 +38,7 @@ class _GuardedExit:
         return bound
 
 
-def guard_exit(method: F) -> F:
+def guard_exit[F: Callable[..., Any]](method: F) -> F:
     """Decorate `__exit__` or `__aexit__` for `watch_block`."""
     return cast(F, _GuardedExit(method))
 

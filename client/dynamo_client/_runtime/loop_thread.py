@@ -99,7 +99,7 @@ class LoopThread:
             raise
         return cast(T, request.result())
 
-    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
+    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Start a coroutine on the loop. Raises Closed. It is not safe from interrupts."""
         loop = self.check()
         coroutine = make()

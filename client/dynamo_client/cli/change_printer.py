@@ -9,7 +9,6 @@ from dynamo_client.cli.output import format_context, print_line, print_text
 from dynamo_client.errors import LeaseLost
 from dynamo_client.streams.group import Group
 
-T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 LEASE_LOST = "the output was blocked for so long that another consumer repeats some changes"
@@ -28,7 +27,7 @@ class ChangeStream(Protocol[T_co]):
         """Wait for the next change."""
 
 
-async def print_stream(
+async def print_stream[T](
     changes: ChangeStream[T],
     limit: int | None,
     format_change: Callable[[T], str],
@@ -55,7 +54,7 @@ async def print_stream(
             print_text((), (f"continue with: --cursor {format_context(cursor)}",))
 
 
-async def print_group(
+async def print_group[T](
     group: Group[T], limit: int | None, format_change: Callable[[T], str]
 ) -> None:
     """Join a consumer group, and acknowledge each change once it is written."""
@@ -68,7 +67,7 @@ async def print_group(
         print_text((), (LEASE_LOST,))
 
 
-async def _take_change(group: Group[T]) -> T:
+async def _take_change[T](group: Group[T]) -> T:
     while True:
         try:
             return await anext(group)

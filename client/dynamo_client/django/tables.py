@@ -4,14 +4,11 @@ from collections.abc import Callable
 from functools import lru_cache, wraps
 from hashlib import sha256
 from pathlib import PurePath
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 from dynamo_client._runtime.shared_store import load_shared_store
 from dynamo_client.sync import Client, StrongTable, TableMapping, UnknownTable
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 DIRECTORY_TIMEOUT_MS = 5000
 """Long enough for the node of a shared store to restart."""
@@ -40,7 +37,7 @@ def open_mapping(url: str | PurePath, name: str) -> TableMapping[Any]:
     return get_client(url).mapping(name)
 
 
-def recreating_table(method: Callable[P, T]) -> Callable[P, T]:
+def recreating_table[**P, T](method: Callable[P, T]) -> Callable[P, T]:
     """Repeat a call whose table was dropped, as a shared fixture does between tests."""
 
     @wraps(method)

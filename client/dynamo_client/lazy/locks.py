@@ -72,6 +72,6 @@ class LazyLock(AsyncContextDecorator):
             raise InvalidRequest("the lock was not acquired; use `async with`, or call acquire")
         return self._lock
 
-    def _recreate_cm(self) -> "LazyLock":
+    def _recreate_cm(self) -> LazyLock:
         """As a decorator, take a new lock for each call."""
         return LazyLock(self._build)

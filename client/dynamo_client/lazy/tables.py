@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from inspect import signature
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Generic, Self, Unpack
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.crdt.entries import Change
@@ -21,17 +21,14 @@ from dynamo_client.strong import StrongTable
 from dynamo_client.table import Current, Key, Table
 from dynamo_client.unsupported import EVENTUAL, STRONG, explain_missing_calls
 
-P = ParamSpec("P")
-T = TypeVar("T")
-Owner = TypeVar("Owner")
-"""The class of a forwarded method. With `Any` in its place, pyright would lose the value type."""
-TableT = TypeVar("TableT", bound=Table[Any, Any] | StrongTable)
 
-
-def forward(
+def forward[Owner, **P, T](
     method: Callable[Concatenate[Owner, P], Awaitable[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Build a method that awaits `method` on the result of `self._resolve()`."""
+    """Build a method that awaits `method` on the result of `self._resolve()`.
+
+    `Owner` is the method's class. With `Any` in its place, pyright would lose the value type.
+    """
 
     @wraps(method)
     async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -40,7 +37,7 @@ def forward(
     return call
 
 
-class LazyIterator(Generic[T]):
+class LazyIterator[T]:
     """A query, scan or watch. Once started, it belongs to one event loop."""
 
     def __init__(self, start: Callable[[], Awaitable[Any]], cursor: bytes | None) -> None:
@@ -79,7 +76,7 @@ class LazyIterator(Generic[T]):
         return self._iterator
 
 
-def forward_iterator(
+def forward_iterator[Owner, **P, T](
     method: Callable[Concatenate[Owner, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Any, P], LazyIterator[T]]:
     parameters = signature(method)
@@ -96,7 +93,7 @@ def forward_iterator(
     return call
 
 
-def forward_context(
+def forward_context[Owner, **P, T](
     method: Callable[Concatenate[Owner, P], AbstractAsyncContextManager[T]],
 ) -> Callable[Concatenate[Any, P], AbstractAsyncContextManager[T]]:
     @asynccontextmanager
@@ -108,7 +105,7 @@ def forward_context(
     return enter
 
 
-def _forward_lock(
+def _forward_lock[Owner, **P](
     method: Callable[Concatenate[Owner, P], Lock],
 ) -> Callable[Concatenate[Any, P], LazyLock]:
     @wraps(method)
@@ -121,14 +118,14 @@ def _forward_lock(
     return call
 
 
-class LazyGroups(Generic[T]):
+class LazyGroups[T]:
     """The `group` method of a table whose changes have this type."""
 
     _resolve: Callable[[], Awaitable[Any]]
 
     @asynccontextmanager
     async def group(
-        self, name: str, leases: "LazyStrongTable", **options: Unpack[GroupOptions]
+        self, name: str, leases: LazyStrongTable, **options: Unpack[GroupOptions]
     ) -> AsyncIterator[Group[T]]:
         """Join a consumer group, like `Table.group`."""
         table = await self._resolve()
@@ -137,7 +134,7 @@ class LazyGroups(Generic[T]):
             yield consumer
 
 
-class _LazyTableBase(LazyGroups[T], Memoizing, Generic[TableT, T]):
+class _LazyTableBase[TableT: Table[Any, Any] | StrongTable, T](LazyGroups[T], Memoizing):
     def __init__(self, name: str, codec: Codec, resolve: Callable[[], Awaitable[TableT]]) -> None:
         self.name, self.codec = name, codec
         self._resolve: Callable[[], Awaitable[TableT]] = resolve
@@ -199,7 +196,7 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
     watch = forward_iterator(StrongTable[V, MaybeV].watch)
     lock = _forward_lock(StrongTable[V, MaybeV].lock)
 
-    def with_codec(self, codec: Codec[W, MaybeW]) -> "LazyStrongTable[W, MaybeW]":
+    def with_codec(self, codec: Codec[W, MaybeW]) -> LazyStrongTable[W, MaybeW]:
         """Return the same table with another codec."""
 
         async def resolve() -> StrongTable[W, MaybeW]:

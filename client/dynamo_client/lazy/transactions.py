@@ -29,7 +29,7 @@ class LazyTransactions:
         *,
         cache: ReadCache | None = None,
         **unsupported: Never,
-    ) -> "LazyTransactionalTable[V, MaybeV]":
+    ) -> LazyTransactionalTable[V, MaybeV]:
         """Return a table without connecting."""
         if unsupported:
             refuse_options("this", TRANSACTIONAL, unsupported)

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Generic, Protocol, TypedDict, TypeVar
+from typing import Any, Protocol, TypedDict, TypeVar
 from uuid import uuid4
 
 from dynamo.errors import CursorTooOld, DynamoError, InvalidRequest, Unavailable
@@ -51,7 +51,6 @@ RETRY_MS = 30_000.0
 """Iteration raises Unavailable once heartbeats have failed for this long."""
 
 T_co = TypeVar("T_co", covariant=True)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +67,7 @@ class SliceFilter:
 class Stream(Protocol[T_co]):
     """The part of `ChangeIterator` that a group uses."""
 
-    def only(self, wanted: SliceFilter) -> "Stream[T_co]":
+    def only(self, wanted: SliceFilter) -> Stream[T_co]:
         """Skip the items that the filter rejects."""
 
     async def begin(self) -> None:
@@ -96,7 +95,7 @@ class Stream(Protocol[T_co]):
 class Leases(Protocol):
     """The strong table that stores the group's state."""
 
-    def with_codec(self, codec: Codec) -> "Leases":
+    def with_codec(self, codec: Codec) -> Leases:
         """Return the same table with another codec."""
 
     def update(
@@ -127,7 +126,7 @@ class GroupOptions(TypedDict, total=False):
     processing_ms: float
 
 
-class _SliceReader(Generic[T]):
+class _SliceReader[T]:
     """The stream of one slice that this consumer holds."""
 
     __slots__ = ("acknowledged", "stream", "task")
@@ -137,7 +136,7 @@ class _SliceReader(Generic[T]):
         self.task: asyncio.Task[None] | None = None
 
 
-class Group(Generic[T]):
+class Group[T]:
     """One consumer of a group. Enter it with `async with`, then iterate it from one task."""
 
     def __init__(
@@ -196,7 +195,7 @@ class Group(Generic[T]):
         """The lag, in writes, of the slice that is furthest behind."""
         return max((reader.stream.left for reader in self._readers.values()), default=0)
 
-    async def __aenter__(self) -> "Group[T]":
+    async def __aenter__(self) -> Group[T]:
         await self._heartbeat()
         self._begin_processing()
         return self
@@ -219,7 +218,7 @@ class Group(Generic[T]):
         if kind is None:
             self._report_loss()
 
-    def __aiter__(self) -> "Group[T]":
+    def __aiter__(self) -> Group[T]:
         return self
 
     async def __anext__(self) -> T:

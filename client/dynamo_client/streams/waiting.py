@@ -3,18 +3,16 @@
 import asyncio
 from abc import ABC, abstractmethod
 from math import inf
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from dynamo.errors import InvalidRequest
-
-T = TypeVar("T")
 
 FETCH_GRACE_S = 10.0
 """How long a fetch continues after `poll` has timed out. If it were cancelled at once, a timeout
 below the round-trip time would never return a change."""
 
 
-class ChangeSource(ABC, Generic[T]):
+class ChangeSource[T](ABC):
     """An endless asynchronous iterator for one consumer. It can be resumed after an error."""
 
     _fetch: asyncio.Task[None] | None = None

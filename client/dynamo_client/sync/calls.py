@@ -5,13 +5,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
 from types import coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo.operations.key_locks import HELD_LOCKS, RELEASES
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._runtime.loop_thread import LoopThread
-
-T = TypeVar("T")
 
 
 class _Pause:
@@ -24,7 +22,7 @@ class _Pause:
         return (yield self)
 
 
-def run_update_in_steps(
+def run_update_in_steps[T](
     connection: LoopThread,
     fn: Callable[[Any], Any],
     begin: Callable[[Callable[[Any], Awaitable[Any]]], Coroutine[Any, Any, T]],

@@ -2,17 +2,15 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from dynamo.codecs.codec import V
 from dynamo_client import documents
 from dynamo_client._requests.document import ChangeBuffer, Document
 from dynamo_client._runtime.connector import Connector, PerConnection
 
-PartT = TypeVar("PartT", bound=documents.Part)
 
-
-class Part(Generic[PartT]):
+class Part[PartT: documents.Part]:
     """A CRDT within a document: the item itself or a field of a map."""
 
     def __init__(self, connector: Connector, create: Callable[[], PartT]) -> None:
@@ -174,7 +172,7 @@ class Map(Part[documents.Map[V]]):
         """Return a field that keeps the smallest number."""
         return Extreme(self._connector, lambda: self._part.minimum(name))
 
-    def map(self, name: str) -> "Map[V]":
+    def map(self, name: str) -> Map[V]:
         """Return a nested map."""
         return Map(self._connector, lambda: self._part.map(name))
 

@@ -1,12 +1,10 @@
 """The blocking interface to `dynamo_client.streams.group`."""
 
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from dynamo_client._runtime.loop_thread import LoopThread
 from dynamo_client.streams import group
-
-T = TypeVar("T")
 
 
 def unwrap_leases(leases: object) -> Any:
@@ -14,7 +12,7 @@ def unwrap_leases(leases: object) -> Any:
     return getattr(leases, "_table", leases)
 
 
-class Group(Generic[T]):
+class Group[T]:
     """A member of a consumer group. Use `with`, then `for`, in one thread at a time."""
 
     def __init__(self, database: LoopThread, consumer: group.Group[T]) -> None:
@@ -30,7 +28,7 @@ class Group(Generic[T]):
         """The lag, in writes, of the slice that is furthest behind."""
         return self._consumer.left
 
-    def __enter__(self) -> "Group[T]":
+    def __enter__(self) -> Group[T]:
         self._database.wait(self._consumer.__aenter__)
         return self
 
@@ -42,7 +40,7 @@ class Group(Generic[T]):
     ) -> None:
         self._database.wait(lambda: self._consumer.__aexit__(kind, error, trace))
 
-    def __iter__(self) -> "Group[T]":
+    def __iter__(self) -> Group[T]:
         return self
 
     def __next__(self) -> T:

@@ -1,6 +1,6 @@
 """Blocking iterators for queries, scans and watches. Each is for one thread at a time."""
 
-from typing import Generic, Self, TypeVar, cast
+from typing import Generic, Self, cast
 
 from dynamo.codecs.codec import V
 from dynamo_client._runtime.loop_thread import LoopThread
@@ -9,10 +9,8 @@ from dynamo_client.streams import changes, entries, strong_changes
 from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.sync import lazy_types as lazy
 
-T = TypeVar("T")
 
-
-class _EntryIterator(Generic[T]):
+class _EntryIterator[T]:
     def __init__(self, caller: LoopThread, source: entries.Entries) -> None:
         self._caller, self._source = caller, source
 
@@ -31,11 +29,11 @@ class _EntryIterator(Generic[T]):
         return source.take()  # type: ignore[return-value]  # `cast` is a call for each item
 
 
-class _ChangeIterator(Generic[T]):
+class _ChangeIterator[T]:
     def __init__(
         self,
         caller: LoopThread,
-        source: "changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges",
+        source: changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges,
     ) -> None:
         self._caller, self._source = caller, source
         self._is_fetching = False

@@ -253,7 +253,7 @@ class TransactionalChanges(ChangeSource[TransactionalChange[V]]):
 def _parse_cursor(cursor: bytes) -> tuple[str, list[int]]:
     try:
         log_id, positions = msgspec.msgpack.decode(cursor, type=tuple[str, list[int]])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         raise _build_invalid() from None
     if not log_id or min(positions, default=-1) < 0:
         raise _build_invalid()

@@ -97,7 +97,7 @@ class ClusterStore(RetryingStore):
     def wall_ms(self) -> int:
         return self._router.clock.wall_ms(self.now_ms())
 
-    def renew(self) -> "ClusterStore":
+    def renew(self) -> ClusterStore:
         return ClusterStore(self._db, self._router, self._operations, self._lookup)
 
     def list_restoring(self) -> list[str]:

@@ -55,7 +55,7 @@ class Cursors:
             if (position := decode_value(MSGPACK, after[1:-4])) is None:
                 return None
             key, sort_key, value, order = position
-        except (CannotDecode, TypeError, ValueError):
+        except CannotDecode, TypeError, ValueError:
             raise InvalidRequest(problem) from None
         if type(order) is not int:
             raise InvalidRequest(problem)

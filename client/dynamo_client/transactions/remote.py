@@ -240,7 +240,7 @@ class RemoteTables:
         with commit.keeping_outcome_open():
             while True:
                 values = await run_all(self._fetch(target, deadline_ms) for target in targets)
-                proposals = [*map(_propose, targets, request.updates, values)]
+                proposals = [*map(_propose, targets, request.updates, values, strict=False)]
                 # With a token, a function may have refused the effect of its own earlier commit.
                 if not commit.may_be_replayed and any(each.error for each in proposals):
                     raise TransactionCancelled([each.error for each in proposals])
@@ -253,7 +253,7 @@ class RemoteTables:
                     return None if request.token else commit.find_replayed()
                 if not outcome.reasons:
                     return results
-                reasons = [*map(_explain, proposals, outcome.reasons)]
+                reasons = [*map(_explain, proposals, outcome.reasons, strict=False)]
                 is_final = any(not isinstance(each, TransactionConflict | None) for each in reasons)
                 if is_final or any(each.error for each in proposals) or not await backoff.wait():
                     raise TransactionCancelled(reasons)

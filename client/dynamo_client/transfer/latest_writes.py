@@ -3,13 +3,12 @@
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from dynamo.errors import DynamoError, OutcomeUnknown
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client.transfer.progress import TRANSIENT, retry_transient
 
-T = TypeVar("T")
 Failures: TypeAlias = dict[tuple[bytes, bytes], DynamoError]
 """By key and sort key."""
 
@@ -48,7 +47,7 @@ async def write_latest(
     return failures
 
 
-async def write_each(writes: Iterable[T], write: Callable[[T], Awaitable[None]]) -> None:
+async def write_each[T](writes: Iterable[T], write: Callable[[T], Awaitable[None]]) -> None:
     """Like `write_latest`, with concurrent single writes. Raises the first error that remains."""
 
     def send(batch: list[T]) -> Awaitable[Sequence[object]]:

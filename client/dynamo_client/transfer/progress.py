@@ -4,12 +4,10 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from inspect import isawaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import Unavailable
 from dynamo.transactions.errors import TransactionConflict
-
-T = TypeVar("T")
 
 CONCURRENT_ROWS = 64
 """Concurrent row writes. Raising it helps on slow links; lowering it uses less memory and leaves
@@ -47,7 +45,9 @@ class Progress:
             self._reporting = asyncio.ensure_future(result)
 
 
-async def retry_transient(call: Callable[[], Awaitable[T]], timeout_ms: float | None = None) -> T:
+async def retry_transient[T](
+    call: Callable[[], Awaitable[T]], timeout_ms: float | None = None
+) -> T:
     """Repeat an idempotent call across a node restart, by default for TRANSFER_TIMEOUT_MS."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + (timeout_ms or TRANSFER_TIMEOUT_MS) / 1000
@@ -71,7 +71,7 @@ async def run_concurrently(coroutines: Iterable[Coroutine[Any, Any, object]]) ->
 
 
 @asynccontextmanager
-async def read_ahead(source: AsyncIterable[T], count: int) -> AsyncIterator[AsyncIterator[T]]:
+async def read_ahead[T](source: AsyncIterable[T], count: int) -> AsyncIterator[AsyncIterator[T]]:
     """Iterate over `source` in a task that runs up to `count` items ahead of the caller.
 
     Its error is raised after the items that preceded it. Leaving the block ends the task.

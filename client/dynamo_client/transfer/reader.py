@@ -91,7 +91,7 @@ class RowReader:
         self.repeated = 0
         """Rows whose key an earlier row had."""
 
-    def read(self, name: str) -> Generator[Row, None, None]:
+    def read(self, name: str) -> Generator[Row]:
         """Yield the rows in order. Raises InvalidRequest with the position of a bad record."""
         try:
             with translate_os_errors(name):

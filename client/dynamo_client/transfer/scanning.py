@@ -22,7 +22,7 @@ class Scan(Protocol[T_co]):
 
 
 @asynccontextmanager
-async def scan_in_batches(
+async def scan_in_batches[T_co](
     scan: Scan[T_co], fetch: Callable[[], Awaitable[bool]]
 ) -> AsyncIterator[AsyncIterator[list[T_co]]]:
     """`fetch` buffers the scan's next page, and returns False at its end."""

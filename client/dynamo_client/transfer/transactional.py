@@ -168,7 +168,7 @@ def _recover_position(model: TableModel, file: str) -> Record | None:
             keys = model.schema.encode(parse_json(line)["Item"])
         else:
             keys = model.parse_keys(*(key.decode() for key in parse_line(line)[:2]))
-    except (InvalidRequest, ValueError, LookupError):
+    except InvalidRequest, ValueError, LookupError:
         raise InvalidRequest(
             f"{partial_path(file)} is not an interrupted export of {model.info.name}; omit --resume"
         ) from None

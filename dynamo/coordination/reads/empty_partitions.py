@@ -48,7 +48,7 @@ class _Extension:
     end: int
     asked: dict[NodeId, list[PartitionId]]
 
-    def covers(self, other: "_Extension") -> bool:
+    def covers(self, other: _Extension) -> bool:
         """Return whether the same client and table have the other page within this extension."""
         is_related = (self.client, self.table) == (other.client, other.table)
         return is_related and self.first < other.first < self.end

@@ -69,7 +69,7 @@ class SavedLease(Component):
         try:
             data = state.store.get_meta(META_NAME)
             self._saved = msgspec.msgpack.decode(data, type=_Saved) if data else _Saved()
-        except (CorruptData, msgspec.DecodeError):
+        except CorruptData, msgspec.DecodeError:
             self._saved = _Saved(contact_ms=0)  # an unreadable lease counts as expired
         if self._clocks.contact_ms is None:
             self._clocks.contact_ms = self._saved.contact_ms

@@ -182,5 +182,5 @@ def _value_bytes(message: Any) -> int:
         if message[0] == BATCH_PUT:
             return sum([len(write[3] or b"") for write in message[field]])
         return len(message[field] or b"")
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return 0

@@ -43,7 +43,7 @@ class Candidate(NamedTuple):
         return {**node._asdict(), "region": region, "workers": workers, "auto": self.is_automatic}
 
     @staticmethod
-    def parse(entry: Mapping[str, Any]) -> "Candidate":
+    def parse(entry: Mapping[str, Any]) -> Candidate:
         """Invert `describe`."""
         node = NewNode(*(entry[name] for name in NewNode._fields))
         return Candidate(ListedNode(node, entry["region"], entry["workers"]), entry["auto"])

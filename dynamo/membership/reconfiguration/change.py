@@ -184,7 +184,7 @@ class RingChange:
             if any(True for _ in self._owner_changes(partition))
         )
 
-    def continue_from(self, previous: "RingChange") -> None:
+    def continue_from(self, previous: RingChange) -> None:
         """Keep the reports of an earlier epoch if this one is its continuation."""
         if not self._first_epoch <= previous.topology.epoch < self.topology.epoch:
             return

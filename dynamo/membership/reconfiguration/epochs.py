@@ -83,7 +83,7 @@ class EpochState(NamedTuple):
         return packed
 
     @staticmethod
-    def decoded(data: bytes) -> "EpochState":
+    def decoded(data: bytes) -> EpochState:
         """Decode bytes whose checksum the store has verified."""
         topology, founder, (promised, accepted, value) = msgpack.unpackb(data)
         acceptor = Acceptor(Ballot(*promised), Ballot(*accepted), value)

@@ -31,7 +31,7 @@ URGENT_MS = 1000.0
 class Newcomers:
     """Decides when one ring change becomes pending, and when it continues."""
 
-    def __init__(self, topology: Topology, previous: "Newcomers | None" = None) -> None:
+    def __init__(self, topology: Topology, previous: Newcomers | None = None) -> None:
         self._topology, self._joining = topology, _find_joining(topology)
         self._answered: set[NodeId] = set()
         self._heard: set[NodeId] = previous._heard & self._joining if previous else set()

@@ -105,7 +105,7 @@ class Acceptor(NamedTuple):
 
     def prepare(
         self, message: Prepare, voters: tuple[Voter, ...]
-    ) -> tuple["Acceptor", Promise | BallotRejected]:
+    ) -> tuple[Acceptor, Promise | BallotRejected]:
         """Return the new state and the response to send once it is durable."""
         if message.ballot < self.promised:
             return self, BallotRejected(message.epoch, message.ballot, self.promised)
@@ -114,7 +114,7 @@ class Acceptor(NamedTuple):
 
     def accept(
         self, message: Accept, voters: tuple[Voter, ...]
-    ) -> tuple["Acceptor", Accepted | BallotRejected]:
+    ) -> tuple[Acceptor, Accepted | BallotRejected]:
         """Return the new state and the response to send once it is durable."""
         if message.ballot < self.promised:
             return self, BallotRejected(message.epoch, message.ballot, self.promised)

@@ -272,7 +272,9 @@ def describe_difference(ring: Ring, target: Ring) -> str:
     removed = [node for node in before if node not in after]
     added = [member for node, member in after.items() if node not in before]
     replacements = min(len(removed), len(added))
-    changes: list[MemberChange] = [*map(Replace, removed[:replacements], added[:replacements])]
+    changes: list[MemberChange] = [
+        *map(Replace, removed[:replacements], added[:replacements], strict=False)
+    ]
     changes += map(Leave, removed[replacements:])
     regions = {node: region.name for region in target.regions for node in region.members}
     changes += [Join(member, regions.get(member.node, "")) for member in added[replacements:]]

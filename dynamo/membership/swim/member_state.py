@@ -29,10 +29,10 @@ class MemberState(NamedTuple):
     incarnation: int
     status: int
 
-    def merge(self, other: "MemberState") -> "MemberState":
+    def merge(self, other: MemberState) -> MemberState:
         return max(self, other)
 
-    def refuted(self) -> "MemberState":
+    def refuted(self) -> MemberState:
         """Return the ALIVE state that overrides this one."""
         return MemberState(self.incarnation + 1, ALIVE)
 

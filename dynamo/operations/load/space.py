@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from functools import cache
-from typing import TypeVar
 
 from dynamo.errors import DynamoError
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
@@ -17,8 +16,6 @@ from dynamo.ring.ring import Ring
 from dynamo.ring.space import Disk, NodeSpace, TableMove, count_moves
 from dynamo.toolkit.health.reports import Ask
 from dynamo.util.quantities import format_bytes
-
-T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 1.5
 """Raising it: a hung node delays a command longer. Lowering it: slow nodes go unchecked."""
@@ -73,7 +70,7 @@ def describe_shortage(spaces: Mapping[NodeId, NodeSpace]) -> str:
     return f"the change does not fit: {'; '.join(short)}; {remedy}" if short else ""
 
 
-async def _attempt(request: Awaitable[T], timeout_s: float) -> T | None:
+async def _attempt[T](request: Awaitable[T], timeout_s: float) -> T | None:
     with suppress(DynamoError, TimeoutError):
         async with asyncio.timeout(timeout_s):
             return await request

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import hypot, sqrt
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,8 +24,6 @@ from dynamo.model.load import (
 )
 from dynamo.model.stale_reads import SAMPLES_MIN, StaleCounts, StaleShare, format_share
 from dynamo.model.system_tables import map_visible_names
-
-T = TypeVar("T")
 
 LISTED_MAX = 10
 """Keys of each kind per table, and clients and users."""
@@ -293,7 +291,7 @@ def _find_quantile(distribution: Distribution, quantile: float) -> float:
     return _round(compute_midpoint(bucket))
 
 
-def _rank(rates: Mapping[T, float]) -> list[T]:
+def _rank[T](rates: Mapping[T, float]) -> list[T]:
     return sorted(rates, key=lambda name: -rates[name])[:LISTED_MAX]
 
 

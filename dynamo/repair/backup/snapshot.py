@@ -97,7 +97,7 @@ class SnapshotService(PacedComponent):
         ready: AbstractSet[PartitionId],
         hinted: Callable[[], Iterable[NodeId]],
         wrap_view: Callable[[Pinned], Pinned],
-        previous: "SnapshotService | None",
+        previous: SnapshotService | None,
     ) -> None:
         """`ready` is the live set of readable partitions; `hinted` lists the owners with hints.
         `wrap_view` adjusts the registers of a new view."""

@@ -34,7 +34,7 @@ def find_record_due(data: bytes | None) -> Due | None:
                 return None
             stamp, newest = max(stamp, value[2]), max(newest, value[3])
         return DELETED_RECORD, max(stamp, int.from_bytes(newest[:8], "big")) >> LOGICAL_BITS
-    except (DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+    except DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
         return None  # the next read reports it
 
 
@@ -54,7 +54,7 @@ def find_stripped_due(data: bytes | None) -> Due | None:
         expiries = share_expiries([v[3] for v in values], expiries)
         ends = [expiries[v[3]] for v in values if v[4] is None and v[3] in expiries]
         return (STRIPPED_RECORD, int(min(ends))) if ends else None
-    except (DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+    except DecodeError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
         return None
 
 

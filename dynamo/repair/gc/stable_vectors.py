@@ -88,7 +88,7 @@ class StableVectors:
         mine: Collection[TreeName],
         names: Iterable[TreeName],
         void: frozenset[PartitionId] = frozenset(),
-        former: "StableVectors | None" = None,
+        former: StableVectors | None = None,
         image: Collection[PartitionId] = (),
     ) -> None:
         """Load the state of all `names`.
@@ -331,7 +331,7 @@ class StableVectors:
             return b""
 
     def _load(
-        self, name: TreeName, former: "StableVectors | None", *, trusted: bool, is_image: bool
+        self, name: TreeName, former: StableVectors | None, *, trusted: bool, is_image: bool
     ) -> None:
         """Load one tree's state. If it is not durable yet, log it again to get the callback."""
         value = self._read_meta(name)

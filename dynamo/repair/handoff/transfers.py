@@ -109,7 +109,7 @@ class Transfers(Rebuild):
         self._began_ms: float | None = None
         self._may_begin = True
 
-    def keep_finished(self, previous: "Transfers") -> None:
+    def keep_finished(self, previous: Transfers) -> None:
         """Take over the partitions that the previous kernel has copied."""
         self._began_ms = previous._began_ms
         self.done, syncing = self.gained & previous.done, self.gained & previous._syncing
@@ -117,7 +117,7 @@ class Transfers(Rebuild):
             del self._copied[partition]
         self._log_progress(syncing)
 
-    def keep_copied(self, previous: "Transfers") -> None:
+    def keep_copied(self, previous: Transfers) -> None:
         """Keep what an earlier epoch of the same ring change has copied for the same tables."""
         copied = (previous._kept | previous.done | previous._syncing) & self.gained
         self._kept = frozenset(

@@ -134,7 +134,7 @@ class PassHost(Protocol):
     ) -> None:
         """Send the peer tombstones for those of its records that were collected here."""
 
-    def complete(self, puller: "Puller", names: Sequence[TreeName]) -> None:
+    def complete(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """Record that these trees are complete."""
 
 

@@ -88,7 +88,7 @@ class RegisterPasses(Passes):
         now: Callable[[], Instant],
         round_trip_ms: Callable[[NodeId], float],
         link_versions: Mapping[NodeId, int],
-        previous: "RegisterPasses | None" = None,
+        previous: RegisterPasses | None = None,
         *,
         is_unclean_start: bool = False,
     ) -> None:

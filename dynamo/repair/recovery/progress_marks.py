@@ -132,5 +132,5 @@ class ProgressMarks(Component):
         """Return a stored dict, or an empty one: corrupt marks are no reason to discard a store."""
         try:
             return msgspec.msgpack.decode(self._store.get_meta(name) or b"", type=shape)
-        except (CorruptData, msgspec.DecodeError):
+        except CorruptData, msgspec.DecodeError:
             return shape()

@@ -150,7 +150,7 @@ class Rebuild(PacedComponent):
     def is_missing(self, partition: PartitionId) -> bool:
         return partition in self._copied
 
-    def continue_from(self, previous: "Rebuild") -> None:
+    def continue_from(self, previous: Rebuild) -> None:
         """Take over the unfinished partitions of the previous kernel, each at its last page."""
         kept = self._copied.keys() & previous._copied.keys()
         for own, earlier in (

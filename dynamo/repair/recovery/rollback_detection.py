@@ -56,7 +56,7 @@ class KnownBoots(NamedTuple):
             for each in history
         )
 
-    def after(self, incarnation: str, number: int) -> "KnownBoots":
+    def after(self, incarnation: str, number: int) -> KnownBoots:
         """Return the state after a valid boot."""
         assert not self.is_rolled_back(incarnation, number), "rolled-back boot"
         if incarnation == self.incarnation:

@@ -80,7 +80,7 @@ class StaleRecords:
         self._merging: set[PartitionId] = set()
         """The partitions that are merged from images. `_applied` then combines all sources."""
 
-    def continue_from(self, previous: "StaleRecords") -> None:
+    def continue_from(self, previous: StaleRecords) -> None:
         """Take over the unfinished copies of the previous kernel."""
         self._reading, self._applied = previous._reading, previous._applied
         self._merging = previous._merging

@@ -50,7 +50,7 @@ def decode_entry(data: bytes) -> AuditEntry | None:
     """Return the entry, or None if it is missing or malformed."""
     try:
         return msgspec.json.decode(data, type=AuditEntry)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

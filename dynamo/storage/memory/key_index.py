@@ -24,7 +24,7 @@ class KeyIndex:
         self._unsorted: dict[bytes, int] = {}
         """By prefix: how many of the bucket's first keys are in order."""
 
-    def copied(self) -> "KeyIndex":
+    def copied(self) -> KeyIndex:
         copy = KeyIndex()
         copy._buckets = {prefix: bucket.copy() for prefix, bucket in self._buckets.items()}
         copy._prefixes, copy._unsorted = self._prefixes.copy(), self._unsorted.copy()

@@ -28,7 +28,7 @@ class Memtable:
         self.entries[key] = record
         return size
 
-    def copied(self) -> "Memtable":
+    def copied(self) -> Memtable:
         copy = Memtable()
         copy.entries, copy.bytes = dict(self.entries), self.bytes
         copy._index, copy._indexed = self._index.copied(), self._indexed

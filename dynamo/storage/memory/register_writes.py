@@ -54,9 +54,9 @@ class RegisterWrites:
         self._extend(compress(count(first), groups), [*filter(None, groups)])
 
     def _extend(self, numbers: Iterable[int], groups: list[Records]) -> None:
-        contents = map(chain, groups, map(dict.values, groups))
+        contents = map(chain, groups, map(dict.values, groups), strict=False)
         overheads = map(ENTRY_BYTES.__mul__, map(len, groups))
-        sizes: list[int] = [*map(sum, map(_measure_each, contents), overheads)]
+        sizes: list[int] = [*map(sum, map(_measure_each, contents), overheads, strict=False)]
         self._numbers += numbers
         self._groups += groups
         self._sizes += sizes

@@ -40,7 +40,7 @@ class DiskSpeed:
             try:
                 fields = self._statistics.read_bytes().split()
                 self._sample(int(fields[_READS]), int(fields[_READ_MS]))
-            except (OSError, ValueError, IndexError):
+            except OSError, ValueError, IndexError:
                 self._previous, self._read_ms = None, float("inf")
         return self._read_ms
 

@@ -130,7 +130,7 @@ class PageFile:
             if isinstance(location, bytes):
                 return location
             return self._read_page(location[0])[PAGE_HEADER_BYTES:][: location[1]]
-        except (ValueError, IndexError, struct.error):
+        except ValueError, IndexError, struct.error:
             return None
 
     def _parse_node(self, number: int) -> tuple[bytes, tuple[int, ...]]:

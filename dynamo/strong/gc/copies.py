@@ -61,7 +61,7 @@ class RegisterCopies:
         self._verified: dict[PartitionId, dict[NodeId, dict[TableId, Floor]]] = {}
         """The verified floors of those sources, from their first pages."""
 
-    def continue_from(self, previous: "RegisterCopies") -> None:
+    def continue_from(self, previous: RegisterCopies) -> None:
         """Take over the unfinished copies of the previous kernel."""
         self._lacking, self._verified = previous._lacking, previous._verified
         self._exhausted = previous._exhausted

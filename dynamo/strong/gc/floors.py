@@ -41,12 +41,12 @@ class Floor(NamedTuple):
     stamp: int = 0
 
     @staticmethod
-    def covering(state: Acceptor) -> "Floor":
+    def covering(state: Acceptor) -> Floor:
         """Return the lowest floor that can replace a register. Raises CorruptData."""
         register = decode_register(state.value)
         return Floor(state.promised, register.changes, register.newest_stamp)
 
-    def merged(self, other: "Floor") -> "Floor":
+    def merged(self, other: Floor) -> Floor:
         return Floor(
             max(self.promised, other.promised),
             max(self.changes, other.changes),
@@ -135,6 +135,6 @@ def decode_floors(data: bytes) -> dict[TableId, Floor]:
             if not (is_ballot(promised) and type(table) is type(changes) is type(stamp) is int):
                 raise CorruptData("malformed register floors")
             floors[TableId(table)] = Floor(Ballot(*promised), changes, stamp)
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         raise CorruptData("malformed register floors") from None
     return floors

@@ -60,7 +60,7 @@ class Write:
 
     def __init__(
         self,
-        key: "KeyHistory",
+        key: KeyHistory,
         number: int,
         operation: OperationId,
         payload: bytes | None,

@@ -9,11 +9,7 @@ A call with an unknown outcome may take effect at any time after it began, or ne
 
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
-from typing import Generic, NamedTuple, TypeVar
-
-State = TypeVar("State", bound=Hashable)
-RequestT = TypeVar("RequestT")
-ResultT = TypeVar("ResultT")
+from typing import NamedTuple
 
 STATES_MAX = 2_000_000
 """The search limit, about ten seconds of work."""
@@ -23,7 +19,7 @@ class Undecided(AssertionError):
     """The search reached its limit, which fails the test."""
 
 
-class Call(NamedTuple, Generic[RequestT, ResultT]):
+class Call[RequestT, ResultT](NamedTuple):
     """One client call with its start and end times."""
 
     began: float
@@ -34,7 +30,7 @@ class Call(NamedTuple, Generic[RequestT, ResultT]):
     """None if the outcome is unknown."""
 
 
-def is_linearizable(
+def is_linearizable[RequestT, ResultT, State: Hashable](
     calls: Sequence[Call[RequestT, ResultT]],
     initial: State,
     step: Callable[[State, Call[RequestT, ResultT]], State | None],

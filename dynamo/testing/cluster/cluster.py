@@ -38,7 +38,7 @@ START_CALLS_MAX = 12
 class Machine:
     """A host: its name, disk, clock, and the process on it, if any."""
 
-    def __init__(self, cluster: "Cluster", name: NodeId) -> None:
+    def __init__(self, cluster: Cluster, name: NodeId) -> None:
         self.cluster, self.name = cluster, name
         self.disk = Disk(cluster.world, name, cluster.options)
         self.clock = WallClock(cluster.world)
@@ -181,7 +181,7 @@ class Machine:
         try:
             process.alive = True
             process.start(bootstrap=not self._bootstrapped)
-        except (PowerLost, DiskFull):
+        except PowerLost, DiskFull:
             pass
         process.alive = False
         process.store.stop()

@@ -130,7 +130,7 @@ class SimulatedFiles:
 
     # Files
 
-    def list(self) -> list[str]:
+    def list(self) -> "list[str]":
         return sorted(self._names)
 
     def create(self, name: str, size: int, *, written: bool = True) -> None:

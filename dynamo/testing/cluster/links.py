@@ -32,7 +32,7 @@ class LinkEnvironment(Protocol):
     config: ClusterConfig
     compares_marks: bool
 
-    def accepting(self, name: NodeId) -> "LinkOwner | None":
+    def accepting(self, name: NodeId) -> LinkOwner | None:
         """Return the machine's process if it is accepting connections."""
 
 
@@ -46,7 +46,7 @@ class LinkOwner(Endpoint, Protocol):
     handshake: Handshake
     core: NodeCore | None
     store: Store
-    links: "Links"
+    links: Links
 
     def feed(self, event: Event) -> None:
         """Hand an event to the kernel."""

@@ -39,10 +39,10 @@ _NEVER_DUPLICATED = (PUT, STRONG_PUT, STRONG_PUTS, STRONG_INCREMENT, STRONG_POP,
 class Endpoint(Protocol):
     """One end of a connection."""
 
-    def received(self, connection: "Connection", messages: Messages, sent_ms: float) -> None:
+    def received(self, connection: Connection, messages: Messages, sent_ms: float) -> None:
         """Receive the decoded messages of one send, in order."""
 
-    def lost(self, connection: "Connection", reason: str) -> None:
+    def lost(self, connection: Connection, reason: str) -> None:
         """Called once when the connection ends; nothing arrives afterwards."""
 
 
@@ -140,18 +140,18 @@ class Network:
             return latency_ms + route.delay_ms * 2 * route.rng.random()
         return latency_ms
 
-    def connect(self, names: tuple[str, str], ends: tuple[Endpoint, Endpoint]) -> "Connection":
+    def connect(self, names: tuple[str, str], ends: tuple[Endpoint, Endpoint]) -> Connection:
         """Open a connection. Any handshake is up to the endpoints."""
         connection = Connection(self, names, ends)
         self.connections[connection] = None
         return connection
 
-    def between(self, one: str, other: str) -> "list[Connection]":
+    def between(self, one: str, other: str) -> list[Connection]:
         """The connections between two machines that are not broken."""
         pairs = (one, other), (other, one)
         return [c for c in self.connections if c.names in pairs]
 
-    def of(self, name: str) -> "list[Connection]":
+    def of(self, name: str) -> list[Connection]:
         """All connections of a machine that are not broken."""
         return [c for c in self.connections if name in c.names]
 

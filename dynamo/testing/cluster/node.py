@@ -116,7 +116,7 @@ class Process:
         name: NodeId,
         disk: Disk,
         clock: WallClock,
-        on_exit: Callable[["Process", str], None],
+        on_exit: Callable[[Process, str], None],
     ) -> None:
         self.environment, self.name, self.disk, self.clock = environment, name, disk, clock
         self.world = environment.world

@@ -106,7 +106,7 @@ class Table(MemoryTable):
             raise DiskFull("no space left on the simulated disk")
         super().write(items, meta)
 
-    def image(self, files: SimulatedFiles) -> "Table":
+    def image(self, files: SimulatedFiles) -> Table:
         """Copy the table onto `files`."""
         copy = Table(files)
         # Skip the free-space check: a full disk can be imaged too.

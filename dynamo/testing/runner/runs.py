@@ -82,5 +82,5 @@ class RunSummary:
         return f"{self.seeds} simulated clusters, {faults:,} faults, {len(self.failed)} failed."
 
 
-def _format_counts(counts: "Counter[str]") -> str:
+def _format_counts(counts: Counter[str]) -> str:
     return ", ".join(f"{name} {counts[name]:,}" for name in sorted(counts))

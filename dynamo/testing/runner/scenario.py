@@ -404,7 +404,7 @@ def _find_raiser(error: Exception) -> str:
 
 
 def _build_ttl_clients(
-    cluster: Cluster, config: ScenarioConfig, counts: "Counter[str]"
+    cluster: Cluster, config: ScenarioConfig, counts: Counter[str]
 ) -> list[TtlClient]:
     values = [TtlClient(i, cluster, counts, config.expiries) for i in range(config.ttl_clients)]
     values += [

@@ -118,7 +118,7 @@ def format_transcript(seed: int, shrunk: ShrinkResult) -> Iterator[str]:
     yield result.violation
 
 
-def _split_from_end(items: Sequence[Item], size: int) -> Iterator[list[Item]]:
+def _split_from_end[Item](items: Sequence[Item], size: int) -> Iterator[list[Item]]:
     """Yield the last chunk first: late events are least likely to cause the failure."""
     for end in range(len(items), 0, -size):
         yield list(items[max(0, end - size) : end])

@@ -80,7 +80,7 @@ class Client:
         self,
         cluster: Cluster,
         number: int,
-        counts: "Counter[str]",
+        counts: Counter[str],
         early_outcomes: float = 0.0,
         duplicates: float = 0.0,
     ) -> None:

@@ -80,7 +80,7 @@ class _Request(NamedTuple):
 class CrossedClient(TtlClient):
     first_client = 1900
 
-    def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
+    def __init__(self, number: int, cluster: Cluster, counts: Counter[str], values: int) -> None:
         """Use `values` partition keys."""
         self.table = CROSSED_TABLES[number % len(CROSSED_TABLES)]
         super().__init__(number, cluster, counts, values)

@@ -31,7 +31,7 @@ class DocumentTtlClient(TtlClient):
     table, first_client = DOCUMENT_TTL_TABLE, 1500
     untouchable_ms = 2 * TTL_SKEW_MS
 
-    def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
+    def __init__(self, number: int, cluster: Cluster, counts: Counter[str], values: int) -> None:
         super().__init__(number, cluster, counts, values)
         self._number = self._changes = 0
         """The newest number, and the changes since the last observed expiry."""

@@ -36,7 +36,7 @@ class DocumentWorkload:
     def __init__(
         self,
         cluster: Cluster,
-        counts: "Counter[str]",
+        counts: Counter[str],
         clients: int,
         operations: int,
         duplicates: float = 0.0,

@@ -35,7 +35,7 @@ class Replays:
     """A client that asks for the outcome of writes it has not sent yet, and then sends them."""
 
     def __init__(
-        self, cluster: Cluster, tables: tuple[TableConfig, ...], counts: "Counter[str]"
+        self, cluster: Cluster, tables: tuple[TableConfig, ...], counts: Counter[str]
     ) -> None:
         self._cluster, self._tables, self._counts = cluster, tables, counts
         self._calls = Calls(cluster, "replayer")

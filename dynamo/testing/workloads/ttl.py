@@ -43,7 +43,7 @@ class TtlWorkload:
     """The TTL clients of a run."""
 
     def __init__(
-        self, cluster: Cluster, clients: "Sequence[TtlClient]", has_wrong_clock: bool = False
+        self, cluster: Cluster, clients: Sequence[TtlClient], has_wrong_clock: bool = False
     ) -> None:
         self._cluster, self._clients, self._has_wrong_clock = cluster, clients, has_wrong_clock
 
@@ -95,7 +95,7 @@ class TtlClient(Client):
     untouchable_ms = TTL_SKEW_MS
     """A touch this close to the expiry may be refused."""
 
-    def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
+    def __init__(self, number: int, cluster: Cluster, counts: Counter[str], values: int) -> None:
         """Write `values` values, each after the previous one has expired."""
         number += self.first_client
         super().__init__(cluster, number, counts)

@@ -31,7 +31,7 @@ PAYLOAD = encode_change(Entry((), Kind.SET, b"life value"))
 class WeakTouchClient(TtlClient):
     first_client = 1700
 
-    def __init__(self, number: int, cluster: Cluster, counts: "Counter[str]", values: int) -> None:
+    def __init__(self, number: int, cluster: Cluster, counts: Counter[str], values: int) -> None:
         self.table = WEAK_TOUCH_TABLES[number % len(WEAK_TOUCH_TABLES)]
         super().__init__(number, cluster, counts, values)
         self._touched: list[KeyHistory] = []

@@ -1,14 +1,13 @@
 """The options of a write or touch. Each is drawn independently of all the others."""
 
 from random import Random
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from dynamo.messages.ttl import FOREVER_MS
 from dynamo.testing.workloads.client import DEADLINE_MS
 
 HOUR_MS = 3_600_000
 
-T = TypeVar("T")
 Kind = Literal["put", "delete", "touch"]
 ContextSource = Literal["none", "read", "earlier"]
 IdKind = Literal["packed", "packed by caller", "key"]
@@ -70,5 +69,5 @@ def draw_options(rng: Random) -> WriteOptions:
     )
 
 
-def _draw(rng: Random, weights: dict[T, int]) -> T:
+def _draw[T](rng: Random, weights: dict[T, int]) -> T:
     return rng.choices(list(weights), list(weights.values()))[0]

@@ -49,13 +49,13 @@ class ClusterReport(NamedTuple):
     """The names of transactional tables by their shortened form (dynamo.model.system_tables)."""
     direct_roles: Sequence[str] | None = ()
     """The roles with grants on internal tables; None if the caller could not list roles."""
-    workers: "ClusterReport | None" = None
+    workers: ClusterReport | None = None
     """The report with an entry for each worker, if this one merges them into nodes."""
     recovery_tables: Mapping[str, Collection[str]] | None = MappingProxyType({})
     """The regions of each DynamoDB table with point-in-time recovery; None if that is unknown."""
 
     @property
-    def of_workers(self) -> "ClusterReport":
+    def of_workers(self) -> ClusterReport:
         """The report by which to judge quorums, because a worker can be down on its own."""
         return self.workers or self
 

@@ -77,7 +77,7 @@ def summarize_losses(losses: Sequence[Loss]) -> list[Scenario]:
         effects = _list_effects(impacts)
         key = domain.kind, blocks_changes, tuple(each[:3] for each in effects)
         before = merged.get(key, Scenario((), effects, blocks_changes))
-        widened = tuple(map(_widen, before.effects, effects))
+        widened = tuple(map(_widen, before.effects, effects, strict=False))
         merged[key] = Scenario((*before.domains, domain), widened, blocks_changes)
     return list(merged.values())
 

@@ -217,7 +217,9 @@ class LossModel:
         for parts, names in self._tables.items():
             own, each = impacts[parts[0][1]], {name: impacts[quorums] for name, quorums in parts}
             worst = Impact(*map(max, zip(*each.values(), strict=True)))
-            through = tuple(name for name in each if Impact(*map(max, each[name], own)) != own)
+            through = tuple(
+                name for name in each if Impact(*map(max, each[name], own, strict=False)) != own
+            )
             if any(worst):
                 groups.setdefault((worst, through), []).extend(names)
         found = [TableImpact(tuple(sorted(names)), *key) for key, names in groups.items()]
@@ -282,7 +284,7 @@ class LossModel:
             short |= _select(owners, absent, owners.n - needed + 1)
         return short
 
-    def _find_owners(self, ring: int, placement: Placement) -> "_Ownership":
+    def _find_owners(self, ring: int, placement: Placement) -> _Ownership:
         if (ring, placement) not in self._owners:  # hashing a ring takes as long as Q is large
             self._owners[ring, placement] = _index_owners(self._rings[ring], placement)
         return self._owners[ring, placement]

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import ceil
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -25,8 +25,6 @@ from dynamo.toolkit.health.reports import (
 
 UNEVEN_RATIO = 1.25
 """A worker is overloaded if it has this many times its even share of the replicas."""
-
-Report = TypeVar("Report", bound=Struct)
 
 
 def merge_reports(cluster: ClusterReport) -> ClusterReport:
@@ -197,7 +195,7 @@ def _merge_peers(
     }
 
 
-def _combine(
+def _combine[Report: Struct](
     reports: Sequence[Report], sums: Sequence[str] = (), highest: Sequence[str] = ()
 ) -> Report:
     """Return the first report, with the sums of some fields and the highest values of others."""

@@ -38,7 +38,7 @@ def parse_datetime(cell: object, day_first: bool | None = None) -> datetime:
     try:
         moment = _parse(text, day_first=bool(found and day_first))
         return moment.astimezone(UTC).replace(tzinfo=None) if moment.tzinfo else moment
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise ValueError(f"{text!r} is not a date; write YYYY-MM-DD HH:MM:SS") from None
 
 

@@ -81,7 +81,7 @@ def read_objects(
     yield from scan_objects(Scanner(source, exact_numbers))
 
 
-def scan_objects(scanner: "Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
+def scan_objects(scanner: Scanner) -> Iterator[tuple[int, dict[str, Any]]]:
     """Like `read_objects`, from the scanner's position."""
     in_array = is_json_lines = False
     while char := scanner.peek():
@@ -105,7 +105,7 @@ def scan_objects(scanner: "Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
         raise scanner.error("the array has no closing ]; the file may be truncated")
 
 
-def _read_record(scanner: "Scanner") -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_record(scanner: Scanner) -> Iterator[tuple[int, dict[str, Any]]]:
     try:
         record = scanner.line, scanner.take_object()
     except TooLarge:
@@ -145,7 +145,7 @@ class Scanner:
         self._gap = GapMeter(source.name)
         self.name, self.line, self.marks_bad_records = source.name, 1, source.marks_bad_records
 
-    def copy_window(self) -> "Scanner":
+    def copy_window(self) -> Scanner:
         """Return a scanner of the text that is in memory; reading it leaves this one unchanged."""
         window = copy(self)
         window._pieces, window._gap = iter(()), GapMeter(self.name)

@@ -74,7 +74,7 @@ def complete_rows(
         constants = _convert_folder_columns(source, names, described)
         index = _find_index(source, metadata, [*names, *constants], file.metadata.num_rows)
         converters = _choose_converters(source, names, described)
-    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError):
+    except ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError:
         warn(source.name, "its pandas metadata is damaged, so any index or period in it is lost")
         constants = _convert_folder_columns(source, names, {})
         index = {}

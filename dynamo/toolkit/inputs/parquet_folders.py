@@ -62,7 +62,7 @@ def list_parts(folder: Path) -> list[Part]:
     outer = _list_outer_names(folder)
     columns = [_parse_names([*outer, *file.relative_to(folder).parts[:-1]]) for file in files]
     _convert_integers(columns)
-    return [*map(Part, files, columns)]
+    return [*map(Part, files, columns, strict=False)]
 
 
 def find_folder_columns(file: Path) -> FolderColumns:

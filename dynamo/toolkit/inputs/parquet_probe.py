@@ -89,7 +89,7 @@ class RowProbe(ExitStack):
             self._child = None
 
 
-def _start_child(file: int, memory: int, page_bytes: int) -> "subprocess.Popen[bytes]":
+def _start_child(file: int, memory: int, page_bytes: int) -> subprocess.Popen[bytes]:
     import pyarrow
 
     major = int(pyarrow.__version__.partition(".")[0])
@@ -124,7 +124,7 @@ def _start_child(file: int, memory: int, page_bytes: int) -> "subprocess.Popen[b
         os.close(copy)
 
 
-def _ask_child(child: "subprocess.Popen[bytes]", group: int, batch_rows: int) -> int | None:
+def _ask_child(child: subprocess.Popen[bytes], group: int, batch_rows: int) -> int | None:
     """Return the child's answer, or None if it ran out of time or crashed. Raises OSError."""
     assert child.stdin is not None and child.stdout is not None, "both are pipes"  # noqa: PT018
     with suppress(OSError):  # A closed pipe is EPIPE, or EINVAL on Windows.

@@ -95,7 +95,7 @@ class RowConverter:
 
         kind, counts = array.type, _read_integers(array)
         if is_int96 := column.physical_type == "INT96":
-            counts = list(map(_restore_int96_ns, counts, _read_integers(twin)))
+            counts = list(map(_restore_int96_ns, counts, _read_integers(twin), strict=False))
         unit_ns = _DAY_NS if types.is_date32(kind) else _UNIT_NS[getattr(kind, "unit", "ms")]
         build: Callable[[int], Any] = _build_time if types.is_time(kind) else _build_duration
         if is_moment := types.is_date(kind) or types.is_timestamp(kind):

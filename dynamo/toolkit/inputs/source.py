@@ -155,6 +155,6 @@ def _build_text_source(head: bytes, stream: IO[bytes], name: str, encoding: str 
     encoding = encoding or detect_encoding(head)
     try:
         start = (head or b" ").decode(encoding or "utf-8", "replace")
-    except (LookupError, UnicodeError):
+    except LookupError, UnicodeError:
         raise InputError(name, None, f"unknown encoding {encoding!r}; try utf-8") from None
     return Source(name, "json" if _JSON_START.match(start) else "text", stream, encoding)

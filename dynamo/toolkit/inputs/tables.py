@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.toolkit.inputs.errors import BadRecord, InputError, warn
 from dynamo.toolkit.inputs.sizes import (
@@ -26,7 +26,6 @@ from dynamo.toolkit.inputs.sizes import (
 from dynamo.toolkit.inputs.source import RECORD_CHARS_MAX, Source
 from dynamo.toolkit.inputs.workbooks import read_sheets
 
-T = TypeVar("T")
 NumberedRow = tuple[int, list[Any]]
 """A line number and its cells: text from CSV, typed values from a spreadsheet."""
 
@@ -137,7 +136,7 @@ def _read_workbook(source: Source, headers: Sequence[Sequence[str]]) -> InputTab
     raise _missing_columns(source, headers, first_row)
 
 
-def _take_top(rows: Iterator[T], measure: Callable[[T], int], size_max: int) -> list[T]:
+def _take_top[T](rows: Iterator[T], measure: Callable[[T], int], size_max: int) -> list[T]:
     """Return the rows in which to look for the header; fewer if they are large."""
     top: list[T] = []
     for row in islice(rows, _HEADER_SEARCH_LINES):

@@ -56,7 +56,7 @@ def describe_loopback_name(host: str) -> str | None:
         return None
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None  # Binding reports it.
     ips = sorted({str(address[0]) for *_, address in found})
     if host in ips or not all(ipaddress.ip_address(ip).is_loopback for ip in ips):

@@ -11,10 +11,6 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
-from typing import TypeVar, TypeVarTuple
-
-Arguments = TypeVarTuple("Arguments")
-T = TypeVar("T")
 
 LOOP_BYTES_MAX = 256 << 10
 """The encoded values that one call may handle on the loop: about 15 ms for the densest."""
@@ -49,7 +45,7 @@ def charge(size: int) -> None:
         _budget.bytes_left = left - size
 
 
-async def compute(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def compute[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call a function, in a thread if that is enabled and its values turn out to be large."""
     if not _is_enabled.get():
         return function(*arguments)
@@ -63,6 +59,8 @@ async def compute(function: Callable[[*Arguments], T], *arguments: *Arguments) -
     return await run_aside(function, *arguments)
 
 
-async def run_aside(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def run_aside[*Arguments, T](
+    function: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
     """Call a function in the thread, while the event loop serves other requests."""
     return await asyncio.get_running_loop().run_in_executor(_WORKER, function, *arguments)

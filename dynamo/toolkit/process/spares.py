@@ -39,7 +39,7 @@ _REQUEST_BYTES, _REQUEST_FDS = 1 << 16, 64
 _HEAP_FILLERS = ((2000, 300), (600, 1500), (100, 5000), (24, 10_000))
 """Bytes and number of allocations."""
 
-_SPARES: dict[str, "Spare"] = {}
+_SPARES: dict[str, Spare] = {}
 _GENERATORS: list[Random] = []
 
 
@@ -79,7 +79,7 @@ def start_spare(
     orphan_signal: signal.Signals,
     pass_fds: Sequence[int] = (),
     merges_output: bool = False,
-) -> "Spare | None":
+) -> Spare | None:
     """Run a command in the program's spare. Return None if it needs a new process instead."""
     if (spare := _SPARES.pop(name, None)) is None:
         return None

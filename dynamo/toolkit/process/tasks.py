@@ -2,10 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
-
-Arguments = TypeVarTuple("Arguments")
-T = TypeVar("T")
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object]) -> None:
@@ -16,7 +12,9 @@ async def cancel_and_wait(*tasks: asyncio.Task[object]) -> None:
         await asyncio.wait(tasks)
 
 
-async def finish_in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def finish_in_thread[*Arguments, T](
+    function: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
     """Like `asyncio.to_thread`, but a cancellation takes effect only once the call has ended.
 
     The caller can then close the file that the function was writing.

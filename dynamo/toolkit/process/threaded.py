@@ -5,15 +5,14 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from threading import Thread
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from dynamo.toolkit.process.real_time import RealTimeLoop
 
-Resource = TypeVar("Resource")
 Result = TypeVar("Result")
 
 
-class BackgroundContext(Generic[Resource]):
+class BackgroundContext[Resource]:
     """Keeps a context open on its own event loop, from `start` until `stop`."""
 
     def __init__(

@@ -53,7 +53,7 @@ class RegionalModel(NamedTuple):
     def is_lost(self, region: str) -> bool:
         return self.nodes.dead.issuperset(self.list_nodes(region))
 
-    def without(self, nodes: Iterable[int]) -> "RegionalModel":
+    def without(self, nodes: Iterable[int]) -> RegionalModel:
         """Return the model in which these nodes are dead too."""
         return self._replace(nodes=self.nodes._replace(dead=self.nodes.dead.union(nodes)))
 

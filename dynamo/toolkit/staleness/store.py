@@ -32,7 +32,7 @@ class ClusterModel(NamedTuple):
     """Constant delays on top of `link_delays`, by sender and receiver."""
     dead: frozenset[int] = frozenset()
 
-    def slow_down(self, node: int, delay_ms: float) -> "ClusterModel":
+    def slow_down(self, node: int, delay_ms: float) -> ClusterModel:
         """Return the model in which everything that a node sends to the others is this late."""
         added = dict(self.added_ms)
         for other in range(len(self.link_delays)):

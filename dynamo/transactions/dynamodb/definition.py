@@ -125,7 +125,7 @@ class TableDefinition(msgspec.Struct, frozen=True, tag_field="api", tag="dynamod
         names = dict.fromkeys([*(self.attribute_order or ()), *types])
         return [name for name in names if name in types]
 
-    def order_attributes(self, names: Iterable[str]) -> "TableDefinition":
+    def order_attributes(self, names: Iterable[str]) -> TableDefinition:
         """Return this definition with its key attributes in that order."""
         used = msgspec.structs.replace(self, attribute_order=tuple(names)).list_attributes()
         order = msgspec.UNSET if used == [*self.attribute_types] else tuple(used)
@@ -150,7 +150,7 @@ def is_definition(metadata: Any) -> bool:
         return False
     try:  # A native table's administrator can store any metadata.
         definition = load_definition(metadata)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return _is_valid_key(definition.keys, 1, 1) and all(
         _is_valid_key(index.keys, index.partition_count, COMPOSITE_FIELDS_MAX)

@@ -131,7 +131,7 @@ class ItemCheck:
         """Return whether writing a checked item would change nothing."""
         try:
             return items_equal(item, stored) and self.find(stored) is not None
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             return False
 
     def _compare_keys(self, own: StoredKey, stored: StoredKey) -> None:

@@ -4,13 +4,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import DynamoError
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.toolkit.process.tasks import cancel_and_wait
-
-T = TypeVar("T")
 
 TIMEOUT_MS = 10_000.0
 """The time for one step of background work."""
@@ -76,7 +74,7 @@ class BackgroundTasks:
         while self._timers:
             self._timers.popitem()[1].cancel()
 
-    def _on_done(self, task: "asyncio.Task[object]") -> None:
+    def _on_done(self, task: asyncio.Task[object]) -> None:
         del self._tasks[task]
         error = None if task.cancelled() else task.exception()
         if isinstance(error, DynamoError):
@@ -85,7 +83,7 @@ class BackgroundTasks:
             logger.error("background work failed", exc_info=error)
 
 
-async def run_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+async def run_all[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Run every call to completion; return the results in order or raise the first error."""
     calls = list(calls)
     return [await calls[0]] if len(calls) == 1 else await ASYNCIO.gather(calls)

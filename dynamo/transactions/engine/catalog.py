@@ -89,7 +89,7 @@ class OpenTable:
     def place(self, key: bytes, sort_key: bytes) -> Slot:
         return new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))
 
-    def locate(self, key: bytes, sort_key: bytes) -> "ItemLocation":
+    def locate(self, key: bytes, sort_key: bytes) -> ItemLocation:
         return new_tuple(ItemLocation, (self, key, self.place(key, sort_key)))
 
 

@@ -294,7 +294,7 @@ class _Attempt:
             await self._check_receipt()
 
     async def _finish(
-        self, mark: Mark, applied: list["asyncio.Future[Envelope]"], receipt: "asyncio.Future[bool]"
+        self, mark: Mark, applied: list[asyncio.Future[Envelope]], receipt: asyncio.Future[bool]
     ) -> None:
         engine = self._engine
         try:
@@ -335,7 +335,7 @@ class _Attempt:
             undone.append(engine.registers.clean(self._primary, edits.unreserve, deadline_ms))
         engine.background.start(run_all(undone))
 
-    def _release(self, *, is_committed: bool) -> list["asyncio.Future[Envelope]"]:
+    def _release(self, *, is_committed: bool) -> list[asyncio.Future[Envelope]]:
         deadline_ms, recovery = self._engine.store.now_ms() + TIMEOUT_MS, self._engine.recovery
         return [
             recovery.release(self._items[at], self._id, is_committed, deadline_ms)

@@ -46,7 +46,7 @@ class RecordPage(NamedTuple):
     """The next records, perhaps none, and the reader of the following page unless this is last."""
 
     records: list[Record]
-    following: "ReadPage | None"
+    following: ReadPage | None
     order: int = 0
     """For a scan, the id of the table whose hashes order it. A query's order never changes."""
     fields: tuple[Field, ...] = ()
@@ -135,7 +135,7 @@ class IndexRange(NamedTuple):
 
     async def read_items(
         self, slots: Iterable[Slot], deadline_ms: float, hashes: dict[Slot, bytes] | None = None
-    ) -> list["_Indexed"]:
+    ) -> list[_Indexed]:
         """Return those of the items that are in the queried partition of the index.
 
         `hashes` has each `hash_item` that is at hand.
@@ -149,7 +149,7 @@ class IndexRange(NamedTuple):
             if (key := find_key(record.key, record.value)) and key.partition == partition
         ]
 
-    def _keep_covered(self, items: list["_Indexed"], edge: bytes | None) -> list["_Indexed"]:
+    def _keep_covered(self, items: list[_Indexed], edge: bytes | None) -> list[_Indexed]:
         """Return the selected items that lie behind the previous page, and not behind `edge`."""
         low, high = (edge, self.edge) if self.selection.reverse else (self.edge, edge)
         if not (low or high or self.after or self.selection.start) and self.selection.stop is None:
@@ -171,7 +171,7 @@ class IndexRange(NamedTuple):
             return False
         return start <= rank[0] and (stop is None or rank[0] < stop)
 
-    async def _sort_group(self, key: bytes, group: bytes, deadline_ms: float) -> "_SortedGroup":
+    async def _sort_group(self, key: bytes, group: bytes, deadline_ms: float) -> _SortedGroup:
         """Order a cut group's unmarked rows. Only those of release 0.2.0 need their items."""
         rows = SortRange(key, group, index_rows.find_marked_start(group))
         head = index_rows.parse_group(group)

@@ -58,7 +58,7 @@ class Receipts:
         time_ms, fingerprint = unpack(payload, tuple[int, bytes])
         return Receipt(time_ms, fingerprint) if self._left_ms(time_ms) > 0 else None
 
-    def add(self, mark: Mark) -> "asyncio.Future[bool]":
+    def add(self, mark: Mark) -> asyncio.Future[bool]:
         """Write a mark's receipt with the next batch. The result is whether that succeeded."""
         written: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if not mark.token or self._left_ms(mark.time_ms) <= 0:
@@ -71,7 +71,7 @@ class Receipts:
         self._unwritten[mark.token] = Receipt(mark.time_ms, mark.fingerprint)
         return written
 
-    async def _write_batch(self, batch: list[tuple[Mark, "asyncio.Future[bool]"]]) -> None:
+    async def _write_batch(self, batch: list[tuple[Mark, asyncio.Future[bool]]]) -> None:
         is_written = False
         try:
             await self._background.delay(BATCH_DELAY_MS)

@@ -125,7 +125,7 @@ class IntentRecovery:
 
     def release(
         self, item: ItemLocation, transaction: bytes, is_committed: bool, deadline_ms: float
-    ) -> "asyncio.Future[Envelope]":
+    ) -> asyncio.Future[Envelope]:
         """Queue the removal of an intent, ahead of this client's later writes of the item."""
         edit = partial(
             edits.release, self._store, transaction=transaction, is_committed=is_committed

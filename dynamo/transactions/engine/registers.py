@@ -85,7 +85,7 @@ class _Request(NamedTuple):
     step: Step[Any]
     deadline_ms: float
     is_cleanup: bool
-    future: "asyncio.Future[Any]"
+    future: asyncio.Future[Any]
     may_queue: bool
 
 
@@ -113,7 +113,7 @@ class Registers:
         *,
         is_cleanup: bool = False,
         may_queue: bool = False,
-    ) -> "asyncio.Future[T]":
+    ) -> asyncio.Future[T]:
         """Queue a step. It may also fail with DynamoError, or EnvelopeFull unless `is_cleanup`.
 
         With `may_queue` it takes turns with other engines. A transaction's steps must not, because
@@ -211,7 +211,7 @@ class Registers:
                     continue
                 after, result = steps[at](item, before)
                 payload = stored.payload if after is before else encode_envelope(after)
-            except (BlockedByIntent, UpdateRejected, DynamoError):  # `submit` reports it
+            except BlockedByIntent, UpdateRejected, DynamoError:  # `submit` reports it
                 continue
             if payload != stored.payload and not self._is_overfull(after, payload):
                 planned.append((at, new_tuple(Swap, (item.slot, payload, stored.version)), result))
@@ -219,7 +219,7 @@ class Registers:
 
     def clean(
         self, item: ItemLocation, edit: Callable[[Envelope], Envelope], deadline_ms: float
-    ) -> "asyncio.Future[Envelope]":
+    ) -> asyncio.Future[Envelope]:
         """Queue an edit that needs no room, and return the envelope after it."""
 
         def step(_: ItemLocation, envelope: Envelope) -> tuple[Envelope, Envelope]:

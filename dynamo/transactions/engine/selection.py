@@ -136,7 +136,7 @@ def _encode_bound(fields: tuple[Field, ...], bound: Any, suffix: bytes = b"") ->
         raise InvalidRequest(
             f"a bound must be a list of values for the first of {_name(fields)}, not {bound!r:.100}"
         )
-    *equal, last = map(_encode_part, bound, fields)
+    *equal, last = map(_encode_part, bound, fields, strict=False)
     return join_parts([*equal, last + suffix], len(fields))
 
 

@@ -71,7 +71,7 @@ def _compare(part: Any, name: str, operand: Any) -> bool:
         if name in _ORDERS:
             return type(part) is type(operand) and bool(_ORDERS[name](part, operand))
         return (type(part) is type(operand) and part == operand) == (name == "eq")
-    except (TypeError, ArithmeticError, RecursionError):  # such as maps, or NaN
+    except TypeError, ArithmeticError, RecursionError:  # such as maps, or NaN
         return name == "ne"
 
 

@@ -55,7 +55,7 @@ class IndexDefinition(Struct, frozen=True):
     sort: StoredField | None
 
     @classmethod
-    def build(cls, id: int, generation: int, index: Index) -> "IndexDefinition":
+    def build(cls, id: int, generation: int, index: Index) -> IndexDefinition:
         """Convert a normalized index."""
         return cls(id, generation, index.name, _store_key(index.partition), _store_key(index.sort))
 

@@ -7,7 +7,7 @@ import sys
 import zlib
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -20,8 +20,6 @@ from dynamo.protocol import V_PACKED_ITEMS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
 from dynamo.util.builtin_types import encode_subclass
-
-T = TypeVar("T")
 
 RowIds = tuple[tuple[int, bytes], ...]
 """(index id, row id) for each index that contains the item."""
@@ -127,7 +125,7 @@ _decode_plain = msgspec.msgpack.Decoder(
 _TIMESTAMP_CODE = 0xFF
 
 
-def unpack(payload: bytes, kind: type[T]) -> T:
+def unpack[T](payload: bytes, kind: type[T]) -> T:
     """Decode any stored structure. Raises CannotDecode."""
     try:
         return msgspec.msgpack.decode(payload, type=kind)
@@ -135,7 +133,7 @@ def unpack(payload: bytes, kind: type[T]) -> T:
         raise _foreign_data(error) from None
 
 
-def build_decoder(kind: type[T]) -> Callable[[bytes], T]:
+def build_decoder[T](kind: type[T]) -> Callable[[bytes], T]:
     """Return `unpack` for one structure, which is quicker."""
     decode = msgspec.msgpack.Decoder(kind).decode
 

@@ -64,7 +64,7 @@ class IndexFields(NamedTuple):
     sort: tuple[Field, ...]
 
     @classmethod
-    def build(cls, id: int, index: Index) -> "IndexFields":
+    def build(cls, id: int, index: Index) -> IndexFields:
         return cls(id, list_fields(index.partition), list_fields(index.sort))
 
     def find_key(self, key: bytes, value: Any) -> IndexKey | None:

@@ -157,7 +157,7 @@ class Store(Protocol):
         """Return whether the catalog was restored or rewound. The store then refuses all work."""
         return False
 
-    def renew(self) -> "Store":
+    def renew(self) -> Store:
         """Return a store for the current catalog."""
         return self
 

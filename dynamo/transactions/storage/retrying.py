@@ -198,7 +198,7 @@ class RetryingStore(Store):
         if id is None:
             try:
                 await self._create_table(name, options)
-            except (InvalidRequest, PermissionDenied, Unavailable):
+            except InvalidRequest, PermissionDenied, Unavailable:
                 if await self.find_table(name) is None:
                     raise
             id = await self.find_table(name)

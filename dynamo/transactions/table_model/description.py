@@ -6,7 +6,7 @@ from typing import NotRequired, TypedDict
 class FieldDescription(TypedDict):
     name: str
     type: str
-    fields: NotRequired[list["FieldDescription"]]
+    fields: NotRequired[list[FieldDescription]]
     """The parts of an index key whose type is `composite`."""
 
 

@@ -64,7 +64,7 @@ class TableModel:
         if not fields:
             return self.parse_key(text)
         texts = _parse_array(text, fields, "each") if len(fields) > 1 else [text]
-        return join_parts(list(map(encode_text, texts, fields)), len(fields))
+        return join_parts(list(map(encode_text, texts, fields, strict=False)), len(fields))
 
     def parse_bounds(
         self, index: str | None, bounds: Mapping[str, str]
@@ -163,7 +163,7 @@ def _encode_bound(name: str, text: str, fields: tuple[Field, ...]) -> bytes | li
         texts = _parse_array(text, fields, "the first")
     if name == "prefix" and (kind := fields[len(texts) - 1].type) in ("number", *EXTENDED_TYPES):
         raise InvalidRequest(f"a {kind} has no prefix; give a lower and an upper bound instead")
-    parts = list(map(encode_text, texts, fields))
+    parts = list(map(encode_text, texts, fields, strict=False))
     return parts if len(fields) > 1 else parts[0]
 
 
@@ -173,7 +173,7 @@ def _parse_array(
     """Return the values of a composite key as text, so that numbers keep their digits."""
     try:
         texts = json.loads(text, parse_int=str, parse_float=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         texts = None
     least = len(fields) if which == "each" else 1
     is_array = isinstance(texts, list) and least <= len(texts) <= len(fields)
@@ -201,6 +201,6 @@ def encode_text(text: str, field: Field) -> bytes:
         if field.type == "number":
             return encode_field(text, field._replace(bytes_max=None))
         return b64decode(text, validate=True)
-    except (ValueError, InvalidRequest):
+    except ValueError, InvalidRequest:
         expected = "a number" if field.type == "number" else "binary, in Base64"
         raise InvalidRequest(f"{field.path[0]} must be {expected}, not {text!r:.100}") from None

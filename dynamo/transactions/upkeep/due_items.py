@@ -141,7 +141,7 @@ class DueItems(ABC):
                 self._record_failure(slot, due_s)
             elif slot == self._failed:
                 self._failed_until_s = 0
-        except (Unavailable, TransactionConflict):
+        except Unavailable, TransactionConflict:
             self._record_failure(slot, due_s)
             await asyncio.sleep(POLL_S)  # a full disk refuses at once
             raise

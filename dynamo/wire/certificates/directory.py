@@ -189,7 +189,7 @@ class CertificateDirectory:
     def _has_issued(self, file: Path) -> bool:
         try:
             return _is_signed_by(_read_certificates(file)[0], self._load_ca().certificate)
-        except (InvalidCertificate, OSError):
+        except InvalidCertificate, OSError:
             return False
 
     def _lacks_address(self, node: NodeConfig) -> bool:
@@ -214,7 +214,7 @@ class CertificateDirectory:
             )
         try:
             key = serialization.load_pem_private_key(file.read_bytes(), None)
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             raise InvalidCertificate(f"{file} is not a PEM key without a passphrase") from None
         for certificate in _read_certificates(self.ca):
             if certificate.public_key() == key.public_key():
@@ -246,7 +246,7 @@ def _check_name(name: str) -> str:
 def _is_signed_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(ca)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 
@@ -274,14 +274,14 @@ def _read_certificates(file: Path) -> list[x509.Certificate]:
         return x509.load_pem_x509_certificates(file.read_bytes())
     except OSError as error:
         raise InvalidCertificate(f"{file} cannot be read: {error.strerror}; check --dir") from None
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise InvalidCertificate(f"{file} is not a PEM certificate; replace it") from None
 
 
 def _summarize_file(file: Path) -> list[CertificateSummary]:
     try:
         return [_summarize(file, certificate) for certificate in _read_certificates(file)]
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         raise InvalidCertificate(f"{file} has a malformed certificate; replace it") from None
 
 

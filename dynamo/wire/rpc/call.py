@@ -47,7 +47,7 @@ class Call(ABC):
         """Return the seconds until the client's deadline, or None if it set none."""
 
     @abstractmethod
-    def add_done_callback(self, callback: Callable[["Call"], None]) -> None:
+    def add_done_callback(self, callback: Callable[[Call], None]) -> None:
         """Run `callback` after the call's last byte, or when it is cancelled."""
 
     @abstractmethod
@@ -79,7 +79,7 @@ class Call(ABC):
             else:
                 with trace(self.headers):
                     await self._invoke(method)
-        except (CallAborted, self.closing_error):
+        except CallAborted, self.closing_error:
             raise
         except Exception as error:
             log.exception("gRPC handler failed", method=self.headers.get(b":path"))

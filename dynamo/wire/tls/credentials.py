@@ -40,7 +40,7 @@ class Tls:
             raise InvalidCertificate(f"the TLS key {self.key} has no certificate; pass both")
 
     @classmethod
-    def from_options(cls, ca: str | None, cert: str | None, key: str | None) -> "Tls | None":
+    def from_options(cls, ca: str | None, cert: str | None, key: str | None) -> Tls | None:
         """Return None if no file is given. Raises InvalidCertificate."""
         if ca:
             return cls(ca, cert or None, key or None)
@@ -51,7 +51,7 @@ class Tls:
         return None
 
     @classmethod
-    def from_environment(cls) -> "Tls | None":
+    def from_environment(cls) -> Tls | None:
         """Read DYNAMO_TLS_CA, DYNAMO_TLS_CERT and DYNAMO_TLS_KEY."""
         return cls.from_options(*(os.getenv(f"DYNAMO_TLS_{end}") for end in ("CA", "CERT", "KEY")))
 

@@ -50,7 +50,7 @@ class TlsProtocol(asyncio.Protocol):
         *,
         is_server: bool,
         allows_plaintext: bool = False,
-        among: set["TlsProtocol"],
+        among: set[TlsProtocol],
     ) -> None:
         """The protocol is in `among` while it is connected."""
         self.inner = inner

@@ -36,7 +36,7 @@ def read_credentials(
     if scheme.lower() == "basic":
         try:
             key = b64decode(key.strip(), validate=True).decode("latin-1")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             key = ""
     if authorization and (scheme.lower() not in ("basic", "bearer") or not key):
         problem = "the authorization header is malformed; send `Bearer ID:SECRET`"

@@ -8,10 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any
 
 
 @dataclass(slots=True)
@@ -25,7 +22,9 @@ CURRENT_CHARGE: ContextVar[Charge | None] = ContextVar("charge", default=None)
 """Shared by the messages of one operation. Without it, each message is an operation."""
 
 
-def charged_once(operation: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+def charged_once[**P, T](
+    operation: Callable[P, Awaitable[T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
     """Make all messages of a coroutine function count as one, or as part of its caller's."""
 
     @wraps(operation)
@@ -40,7 +39,7 @@ def charged_once(operation: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[
     return run
 
 
-async def run_prepaid(work: Awaitable[T]) -> T:
+async def run_prepaid[T](work: Awaitable[T]) -> T:
     """Await further work on items that have been counted. Grants are still checked."""
     outer = CURRENT_CHARGE.get()
     CURRENT_CHARGE.set(Charge(is_paid=True))

@@ -27,7 +27,7 @@ class WriteId(NamedTuple):
     is_repeatable: bool
     """The caller chose the id, so another attempt may have succeeded at another node."""
 
-    def restamp_after(self, error: DynamoError) -> "WriteId | None":
+    def restamp_after(self, error: DynamoError) -> WriteId | None:
         """Return the id with the stamp that `error` asks for, or None if no retry is safe."""
         failure, has_key = to_failure(error), is_keyed(self.operation)
         if not may_restamp(failure, is_keyed=has_key, is_repeatable=self.is_repeatable):

@@ -129,7 +129,7 @@ class StoredItem(NamedTuple):
     partial: bool = False
 
     @staticmethod
-    def of(response: GetResponse) -> "StoredItem":
+    def of(response: GetResponse) -> StoredItem:
         kind, _, payloads, context, _, expires_ms = response
         return StoredItem(payloads, context, expires_ms, kind == PARTIAL_GET_RESPONSE)
 

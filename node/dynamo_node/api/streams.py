@@ -7,7 +7,7 @@ resumes from the last cursor at any node.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dynamo.coordination.reads.query import PAGE_BYTES_MAX
 from dynamo.errors import Code, DeadlineExceeded, Failure, InvalidQuorum, KeyTooLarge
@@ -70,8 +70,6 @@ _TRANSIENT = (
 )
 """Overload is excluded: a stream that waited would keep holding its call slot. A rate limit is not,
 or a stream would never get past a page with more changes than the limit."""
-
-T = TypeVar("T")
 
 
 class Page(NamedTuple):
@@ -236,7 +234,7 @@ class TableStream:
         return has_time and failure.code in _TRANSIENT and not self._api.is_stopping
 
 
-async def deliver(
+async def deliver[T](
     pages: AsyncIterator[T], write: Callable[[T], Awaitable[None]], timeout_ms: int
 ) -> None:
     """Write pages until they end or time runs out. A timeout is an error only before the first."""

@@ -140,7 +140,7 @@ def list_certificates(
     table += [(s.file, s.role, s.name, f"{s.expires:%F}", " ".join(s.hosts)) for s in summaries]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for cells in table:
-        _print("  ".join(map(str.ljust, cells, widths)).rstrip())
+        _print("  ".join(map(str.ljust, cells, widths, strict=False)).rstrip())
 
 
 def _warn_of_other_files(certificates: "CertificateDirectory") -> None:

@@ -165,7 +165,7 @@ def _differences(
     }
 
 
-def _default(field: "Field[Any]") -> object:
+def _default(field: Field[Any]) -> object:
     if field.default_factory is not MISSING:
         return field.default_factory()
     return field.default

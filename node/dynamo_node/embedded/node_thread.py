@@ -33,7 +33,7 @@ log = structlog.get_logger()
 class NodeThread:
     """Serves a directory from its creation until `stop` or a fatal error."""
 
-    def __init__(self, directory: Path, *, after: "NodeThread | None", partitions: int) -> None:
+    def __init__(self, directory: Path, *, after: NodeThread | None, partitions: int) -> None:
         """`after` had the directory before, and may still be stopping."""
         self._node = EmbeddedNode(directory, partitions)
         self._reader: NodeReader | None = None
@@ -88,7 +88,7 @@ class NodeThread:
             ours.close()
         return theirs
 
-    def _run(self, after: "NodeThread | None") -> None:
+    def _run(self, after: NodeThread | None) -> None:
         if after is not None:
             after.stopped.result()
         _divert_logs()

@@ -106,7 +106,7 @@ class LocalCluster:
         files = certificates.client_files(user)
         return files if Path(str(files.cert)).exists() else certificates.create_client(user)
 
-    async def __aenter__(self) -> "LocalCluster":
+    async def __aenter__(self) -> LocalCluster:
         if not structlog.is_configured():  # Keep info logs out of the application's tests.
             quiet = structlog.make_filtering_bound_logger(logging.WARNING)
             structlog.configure(wrapper_class=quiet)

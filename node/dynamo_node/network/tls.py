@@ -103,7 +103,7 @@ class NodeTls:
         self._next_warning_s = 0.0
 
     @classmethod
-    def load(cls, security: SecurityConfig, name: str) -> "NodeTls | None":
+    def load(cls, security: SecurityConfig, name: str) -> NodeTls | None:
         """Return None if TLS is not configured. Raises CannotStart."""
         try:
             return None if security.tls is None else cls(NodeCredentials(security, name))

@@ -22,7 +22,7 @@ class MetricSpec(NamedTuple):
         """The name as Prometheus shows it."""
         return f"dynamo_{self.name}_total" if self.type == "counter" else f"dynamo_{self.name}"
 
-    def as_deprecated(self) -> "MetricSpec":
+    def as_deprecated(self) -> MetricSpec:
         """Return the same metric under its old name."""
         return self._replace(name=self.old_name, help=f"Deprecated: use {self.full_name}.")
 

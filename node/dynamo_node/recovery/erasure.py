@@ -150,7 +150,7 @@ def _check_merged(node: NodeId, source: OfflineStore, topology: Topology) -> Non
 def _read_erased(store: Path) -> tuple[int, ...]:
     try:
         return msgspec.json.decode((store / _ERASED).read_bytes(), type=tuple[int, ...])
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return ()
 
 

@@ -81,7 +81,7 @@ def _list_names(root: Path) -> list[str]:
     """The disk probe lists the stores every second, so this avoids the cost of `Path.glob`."""
     try:
         return os.listdir(root)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return []
 
 

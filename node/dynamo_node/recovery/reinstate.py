@@ -131,7 +131,7 @@ class _Reinstatement:
                 await run(pages.close)
         return error
 
-    def _read_pages(self, store: StorePlan) -> Generator[Page, None, None]:
+    def _read_pages(self, store: StorePlan) -> Generator[Page]:
         key_file = self._node.config.security.encryption_key_file
         keyring = load_keyring(key_file) if key_file else None
         with read_store(str(self._root / store.name), keyring) as source:

@@ -66,7 +66,7 @@ class AutoStart:
     """Finds a node's cluster, and adds the node to it if necessary."""
 
     def __init__(
-        self, config: ClusterConfig, name: str, options: AutoOptions, stop: "asyncio.Future[None]"
+        self, config: ClusterConfig, name: str, options: AutoOptions, stop: asyncio.Future[None]
     ) -> None:
         self._config, self._me, self._stop = config, config.node(name), stop
         self._zone = options.zone or self._me.zone

@@ -122,7 +122,7 @@ class SettingsCheck:
     def _read_last(self) -> StartSettings | None:
         try:
             return msgspec.json.decode(self._file.read_bytes(), type=StartSettings)
-        except (FileNotFoundError, msgspec.DecodeError, UnicodeError):
+        except FileNotFoundError, msgspec.DecodeError, UnicodeError:
             return None
 
     def _record(self, last: StartSettings | None) -> None:

@@ -206,7 +206,7 @@ def _require_member(node: Node, me: NodeConfig, starter: AutoStart | None) -> No
 
 
 async def _wait_until(
-    condition: Callable[[], bool], timeout_s: float, node: Node, stop: "asyncio.Future[None]"
+    condition: Callable[[], bool], timeout_s: float, node: Node, stop: asyncio.Future[None]
 ) -> None:
     """Wait for a condition, but no longer than `timeout_s` or until the node stops."""
     with suppress(TimeoutError):

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TypeVar
 
 from dynamo.config import ClusterConfig, ConfigError, NodeConfig
 from dynamo.errors import InvalidRequest, ProtocolViolation, WrongCluster
@@ -26,8 +25,6 @@ from dynamo_node.runtime.directory import CannotStart
 SEED_TIMEOUT_S = 5.0
 JOINING = "a node that joins"
 """The name in a starting node's handshake. A wire value: do not reword it."""
-
-Response = TypeVar("Response")
 
 
 def add_joining_node(
@@ -84,7 +81,7 @@ async def greet(seed: str, config: ClusterConfig | None, tls: NodeTls | None) ->
         return link.their_hello
 
 
-async def ask(
+async def ask[Response](
     seed: str,
     config: ClusterConfig,
     request: Message,
@@ -109,7 +106,7 @@ async def ask(
 @asynccontextmanager
 async def _connect(
     seed: str, config: ClusterConfig | None, tls: NodeTls | Credentials | None
-) -> AsyncIterator[tuple[Link, "asyncio.Future[Message | str]"]]:
+) -> AsyncIterator[tuple[Link, asyncio.Future[Message | str]]]:
     """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
     received: asyncio.Future[Message | str] = asyncio.get_running_loop().create_future()

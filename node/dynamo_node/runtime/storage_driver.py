@@ -83,7 +83,7 @@ class StorageDriver:
         self._retry: asyncio.TimerHandle | None = None
         self._checkpoint_deferred = False
 
-    async def __aenter__(self) -> "StorageDriver":
+    async def __aenter__(self) -> StorageDriver:
         self._loop = asyncio.get_running_loop()
         self._check_disk()
         if self._interval_ms is not None:

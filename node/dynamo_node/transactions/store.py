@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
 from random import Random
-from typing import TypeVar
 
 from dynamo.config import TableConfig
 from dynamo.errors import InvalidRequest, OutcomeUnknown, UnknownTable
@@ -30,8 +29,6 @@ from dynamo_node.api.errors import RequestFailed
 from dynamo_node.api.service import ApiService, ItemWrite, ReadOptions, WriteOptions
 from dynamo_node.api.streams import TableStream
 from dynamo_node.api.strong import ItemName, StrongService, StrongWrite
-
-T = TypeVar("T")
 
 CONFIRM_TIMEOUT_MS = 2000.0
 """How long a lookup waits for a majority to confirm the tables."""
@@ -84,7 +81,7 @@ class NodeStore(RetryingStore):
     def rewinds(self) -> Rewinds:
         return self._get_rewinds()
 
-    def renew(self) -> "NodeStore":
+    def renew(self) -> NodeStore:
         return NodeStore(
             self._api,
             self._get_protocol,
@@ -246,7 +243,7 @@ class NodeEngine:
         return self._engine
 
 
-async def _translate(request: Awaitable[T]) -> T:
+async def _translate[T](request: Awaitable[T]) -> T:
     """Raise a failure as the error type that the engine expects."""
     try:
         return await request

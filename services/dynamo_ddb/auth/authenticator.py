@@ -75,7 +75,7 @@ class Authenticator:
         hosts = {each.host or each.node for each in self._database.view().ring.members}
         return len(hosts) == 1 and abs(signed_s - time.time()) <= sigv4.CLOCK_SKEW_S
 
-    def _find_lookup(self, key_id: str, scope: str) -> "asyncio.Task[_Signer | None]":
+    def _find_lookup(self, key_id: str, scope: str) -> asyncio.Task[_Signer | None]:
         now_s, key = time.monotonic(), (key_id, scope)
         cached = self._lookups.get(key)
         if cached is None or cached[0] <= now_s:

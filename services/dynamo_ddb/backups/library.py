@@ -55,11 +55,11 @@ class Backup(NamedTuple):
     stored: TableBackup | None = None
 
     @staticmethod
-    def from_job(job: Job) -> "Backup":
+    def from_job(job: Job) -> Backup:
         return Backup(job.id, job.started_ms, job.task)
 
     @staticmethod
-    def from_manifest(stored: TableBackup) -> "Backup":
+    def from_manifest(stored: TableBackup) -> Backup:
         return Backup(stored.id, stored.time_ms, stored.description, stored)
 
     @property

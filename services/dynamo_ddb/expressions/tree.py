@@ -41,7 +41,7 @@ class Call:
     """An operator or a function, named as in expressions, with its operands."""
 
     name: str
-    operands: tuple["Node", ...]
+    operands: tuple[Node, ...]
 
 
 Node = Attribute | Constant | Placeholder | Call

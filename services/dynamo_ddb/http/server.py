@@ -96,7 +96,7 @@ class HttpServer:
             task.cancel()
         await asyncio.gather(*self.tasks, return_exceptions=True)
 
-    def admit(self, connection: "_Connection") -> bool:
+    def admit(self, connection: _Connection) -> bool:
         """Register a connection, unless the server is full of busy ones."""
         if len(self.connections) >= CONNECTIONS_MAX:
             waiting = [each for each in self.connections if not each.is_handling]

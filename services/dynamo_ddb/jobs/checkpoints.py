@@ -31,9 +31,7 @@ class _Position:
             self._digest.update(msgpack.packb((key, sort_key, MSGPACK.encode(value))))
 
 
-async def read_unwritten(
-    lease: Lease, read: Callable[[], Batches]
-) -> AsyncGenerator[list[Record], None]:
+async def read_unwritten(lease: Lease, read: Callable[[], Batches]) -> AsyncGenerator[list[Record]]:
     """Yield the remaining items, with the last value of each key in a batch.
 
     The caller must write each batch before it takes the next, and only while the lease is held.

@@ -108,7 +108,7 @@ class Lease:
         while True:
             try:
                 return await self._update(changes)
-            except (TransactionConflict, Unavailable):
+            except TransactionConflict, Unavailable:
                 if not self.may_continue():
                     raise
             await asyncio.sleep(POLL_S / 4)
@@ -195,7 +195,7 @@ class JobRunner:
             return False
         try:
             return self._workers[job.kind].accepts(job)
-        except (AttributeError, KeyError, TypeError):  # A malformed task must fail, and alone.
+        except AttributeError, KeyError, TypeError:  # A malformed task must fail, and alone.
             return True
 
     async def _belongs_here(self, job: Job, idle_s: float) -> bool:
@@ -209,7 +209,7 @@ class JobRunner:
         is_overdue = not job.region or idle_s >= OTHER_REGION_LEASES * LEASE_S
         return is_overdue and await residency.allows_table(job.table)
 
-    async def _claim(self, job: Job, setbacks: int) -> "asyncio.Task[None] | None":
+    async def _claim(self, job: Job, setbacks: int) -> asyncio.Task[None] | None:
         since = _read_clocks()
         claimed = replace(job, attempt=job.attempt + 1, is_leased=True, setbacks=setbacks)
         if not await self.store.replace(job, claimed):
@@ -238,7 +238,7 @@ class JobRunner:
         """After an error, keep the lease for a pause, so that no gateway retries at once."""
         try:
             await self._complete(lease)
-        except (ConditionFailed, LeaseLost):
+        except ConditionFailed, LeaseLost:
             pass
         except Exception as error:
             lease.defer(setbacks=lease.job.setbacks + 1)
@@ -275,7 +275,7 @@ async def _find_failure(worker: Worker, lease: Lease) -> tuple[str, str] | None:
             if problem := residency.explain(table, await residency.find_regions(table)):
                 return "AccessDenied", problem
         await worker.run(lease)
-    except (ConditionFailed, LeaseLost):
+    except ConditionFailed, LeaseLost:
         raise
     except JobFailed as failed:
         return failed.args[0], failed.args[1].encode(errors="backslashreplace").decode()[:2000]

@@ -76,7 +76,7 @@ class ExportWorker:
         with suppress(JobFailed, KeyError), closing(await self._open(job)) as writer:
             await asyncio.to_thread(writer.delete_all)
 
-    async def _open(self, job: Job) -> "_ExportWriter":
+    async def _open(self, job: Job) -> _ExportWriter:
         return await asyncio.to_thread(_ExportWriter, job, self._policy)
 
 

@@ -52,7 +52,7 @@ class BucketPolicy:
             return False
         return path.startswith(self._allowed) or (self._allows_loopback and _is_s3_on_loopback())
 
-    def open(self, bucket: str, prefix: str, owner: str | None) -> "Bucket":
+    def open(self, bucket: str, prefix: str, owner: str | None) -> Bucket:
         """Connect, with the AWS settings of this moment. Blocks. Raises JobFailed."""
         if not self.allows(bucket, prefix):
             raise JobFailed("S3AccessDenied", f"the gateway may not use s3://{bucket}/{prefix}")

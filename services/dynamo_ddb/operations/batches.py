@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from dynamo.toolkit.process import offload
 from dynamo.transactions.dynamodb.values import Item, normalize_item
@@ -39,7 +38,6 @@ CONCURRENT_GETS = 25
 """Unless a table's items are small. Raising it shortens large batches, and lets one request hold
 more items beyond the limit."""
 
-T = TypeVar("T")
 _Unprocessed = DynamoError | MaximumExceeded
 
 
@@ -152,7 +150,7 @@ def _check_actions(context: Context, actions: Sequence[Read | writes.Write]) -> 
         action.authorize(context.caller)
 
 
-def _keep_unprocessed(
+def _keep_unprocessed[T](
     outcomes: Iterable[T | BaseException], *, may_all_fail: bool = False
 ) -> list[T | _Unprocessed]:
     """Return each result, or the error of a call that was not applied and may be repeated.

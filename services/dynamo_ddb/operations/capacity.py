@@ -22,7 +22,7 @@ class ConsumedCapacity:
         self._kind = "ReadCapacityUnits"
 
     @staticmethod
-    def requested(request: Members, *, is_transaction: bool = False) -> "ConsumedCapacity | None":
+    def requested(request: Members, *, is_transaction: bool = False) -> ConsumedCapacity | None:
         """Return None unless the request asks for its consumed capacity."""
         level = request.get("ReturnConsumedCapacity", "NONE")
         return None if level == "NONE" else ConsumedCapacity(level == "INDEXES", is_transaction)

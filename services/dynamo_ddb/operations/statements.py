@@ -245,7 +245,7 @@ def _decode_token(request: Members) -> Any:
     try:
         data = urlsafe_b64decode(request["NextToken"])
         statement_hash, key = msgspec.json.decode(data, type=tuple[str, dict[str, dict[str, str]]])
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         raise ValidationException("Invalid NextToken") from None
     if statement_hash != _hash_statement(request):
         raise ValidationException("NextToken does not match request")

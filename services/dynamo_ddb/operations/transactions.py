@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import TypeVar
 
 import msgspec
 
@@ -26,8 +25,6 @@ from dynamo_ddb.tables.table import Table
 
 TRANSACTION_BYTES_MAX = 4 << 20
 _TOO_LARGE = "Transaction payload size cannot exceed 4MB"
-
-ActionT = TypeVar("ActionT", Read, Write)
 
 
 async def transact_write_items(context: Context, request: Members) -> Members:
@@ -163,7 +160,7 @@ def _build_read(table: Table, key: Item, select: Callable[[Item], Item] | None) 
     return Read(table, table.encode_key(key), select)
 
 
-def _build_all(builders: Sequence[Callable[[], ActionT]]) -> list[ActionT]:
+def _build_all[ActionT: (Read, Write)](builders: Sequence[Callable[[], ActionT]]) -> list[ActionT]:
     """The first action that does not fit its table's schema cancels the transaction."""
     actions: list[ActionT] = []
     for position, build in enumerate(builders):

@@ -196,7 +196,9 @@ def _intersect(parts: list[list[_Region]], partition_count: int) -> list[_Region
         if len(regions) * len(part) > budget:
             continue
         budget -= len(regions) * len(part)
-        overlaps = (tuple(map(_overlap, one, other)) for one in regions for other in part)
+        overlaps = (
+            tuple(map(_overlap, one, other, strict=False)) for one in regions for other in part
+        )
         regions = [each for each in overlaps if all(start < stop for start, stop in each)]
     return regions
 

@@ -214,7 +214,7 @@ def reindex(
 def _parse_timezone(name: str | None) -> ZoneInfo | None:
     try:
         return ZoneInfo(name) if name else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         message = f"{name!r} is not a time zone; use a name such as Europe/Paris"
         raise typer.BadParameter(message, param_hint="--timezone") from None
 

@@ -40,17 +40,17 @@ class Money(NamedTuple):
         with localcontext(prec=60):
             return Decimal(self.nanos) / NANOS
 
-    def __add__(self, other: "Money") -> "Money":  # type: ignore[override]  # not a tuple's sum
+    def __add__(self, other: Money) -> Money:  # type: ignore[override]  # not a tuple's sum
         assert self.currency_code == other.currency_code, "currencies must match"
         return Money(self.currency_code, self.nanos + other.nanos)
 
-    def __sub__(self, other: "Money") -> "Money":
+    def __sub__(self, other: Money) -> Money:
         return self + other.times(-1)
 
-    def times(self, factor: int) -> "Money":
+    def times(self, factor: int) -> Money:
         return Money(self.currency_code, self.nanos * factor)
 
-    def rounded(self) -> "Money":
+    def rounded(self) -> Money:
         """Round half to even to the currency's minor unit."""
         step = Decimal(10) ** -DECIMALS.get(self.currency_code, 2)
         with localcontext(prec=60):

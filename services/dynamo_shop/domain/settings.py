@@ -5,7 +5,7 @@ Checkout has no flag, so neither staff nor load shedding can turn it off.
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import ID_CHARS_MAX
@@ -14,7 +14,7 @@ Value = TypeVar("Value", bool, int, float, str)
 
 
 @dataclass(frozen=True)
-class Setting(Generic[Value]):
+class Setting[Value: (bool, int, float, str)]:
     """A setting whose type is that of its default."""
 
     name: str
@@ -50,7 +50,7 @@ class Setting(Generic[Value]):
 SETTINGS: dict[str, Setting[Any]] = {}
 
 
-def declare(
+def declare[Value: (bool, int, float, str)](
     name: str,
     default: Value,
     description: str,

@@ -17,7 +17,7 @@ def parse_time_zone(name: str) -> tzinfo:
     """An empty name means UTC. Raises InvalidArgument."""
     try:
         return ZoneInfo(name) if name else UTC
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         message = f"unknown time zone {name[:64]!r}; use one like Europe/London"
         raise InvalidArgument("time_zone", message) from None
 

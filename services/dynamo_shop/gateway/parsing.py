@@ -65,7 +65,7 @@ def decode_body(body: bytes) -> dict[str, Any]:
     try:
         check_json_size(body)
         values = json.loads(body or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         values = None
     if not isinstance(values, dict):
         raise HttpError(400, "MALFORMED", "the body must be a JSON object")
@@ -176,7 +176,7 @@ def _convert_scalar(field: Any, value: Any) -> Any:
     if field.type == FieldDescriptor.TYPE_BYTES:
         try:
             return base64.b64decode(value, b"-_", validate=True)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ValueError("base64 with padding") from None
     if field.type == FieldDescriptor.TYPE_STRING:
         if not isinstance(value, str) or re.search("[\ud800-\udfff]", value):
@@ -203,5 +203,5 @@ def _try_json(text: str) -> Any:
         return dict(zip(("amount", "currency_code"), text.split(), strict=True))
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text

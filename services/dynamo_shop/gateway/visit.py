@@ -129,8 +129,8 @@ class Gateway:
         anonymous: bool = False,
         read_only: bool = False,
         action: str = "",
-        alongside: Callable[["Visit"], Awaitable[None]] | None = None,
-    ) -> AsyncIterator["Visit"]:
+        alongside: Callable[[Visit], Awaitable[None]] | None = None,
+    ) -> AsyncIterator[Visit]:
         """Admit and authenticate a request. Raises ShopError.
 
         `anonymous` ignores the credentials. `read_only` waives the CSRF token for a POST.

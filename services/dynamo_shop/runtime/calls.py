@@ -44,7 +44,7 @@ Context: TypeAlias = ServicerContext[AnyRequest, AnyResponse]
 
 
 class Servicer(Protocol):
-    calls: "Calls"
+    calls: Calls
 
 
 AnyServicer = TypeVar("AnyServicer", bound=Servicer)
@@ -55,14 +55,14 @@ Handler: TypeAlias = Callable[
 ]
 
 
-def read_rpc(
+def read_rpc[AnyServicer: Servicer, AnyRequest, AnyResponse](
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     """Decorate an RPC that changes nothing."""
     return _wrap_method(method, False)
 
 
-def poll_rpc(
+def poll_rpc[AnyServicer: Servicer, AnyRequest, AnyResponse](
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     """Decorate a long poll, which a shutdown ends instead of waiting for."""
@@ -76,21 +76,21 @@ def poll_rpc(
     return handler
 
 
-def write_rpc(
+def write_rpc[AnyServicer: Servicer, AnyRequest, AnyResponse](
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     """Decorate an RPC whose errors report whether the write may have been applied."""
     return _wrap_method(method, True)
 
 
-def slow_write_rpc(
+def slow_write_rpc[AnyServicer: Servicer, AnyRequest, AnyResponse](
     method: Method[AnyServicer, AnyRequest, AnyResponse],
 ) -> Handler[AnyServicer, AnyRequest, AnyResponse]:
     """Decorate a write that waits for an external system, and so has a longer default deadline."""
     return _wrap_method(method, True, SLOW_TIMEOUT_MS_DEFAULT)
 
 
-def _wrap_method(
+def _wrap_method[AnyServicer: Servicer, AnyRequest, AnyResponse](
     method: Method[AnyServicer, AnyRequest, AnyResponse],
     writes: bool,
     default_ms: float = TIMEOUT_MS_DEFAULT,

@@ -131,7 +131,7 @@ def after_first_write() -> Iterator[None]:
     """
     try:
         yield
-    except (OutcomeUnknown, InvalidArgument, NotFound, FailedPrecondition):
+    except OutcomeUnknown, InvalidArgument, NotFound, FailedPrecondition:
         raise
     except ShopError as error:
         error.unknown = True

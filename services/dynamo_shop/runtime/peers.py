@@ -23,7 +23,6 @@ from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_n
 from dynamo_shop.util.deadline import Deadline
 
 Stub = TypeVar("Stub")
-Response = TypeVar("Response")
 
 RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 ATTEMPT_TIMEOUT_MS = 5_000
@@ -60,7 +59,7 @@ class Peers:
         if not self._default:
             self._default, self._local, self._handlers = address, frozenset(names), handlers
 
-    def as_caller(self, caller: str) -> "Peers":
+    def as_caller(self, caller: str) -> Peers:
         """Return a view for one service of this process. Its channels close with these."""
         view = copy.copy(self)
         view._caller, view._stubs = caller, {}
@@ -110,7 +109,7 @@ def missing_peers_error(names: Iterable[str]) -> PeerFailed:
     return PeerFailed("UNAVAILABLE", "PEER_MISSING", message, unknown=False)
 
 
-async def call_peer(
+async def call_peer[Response](
     method: Callable[..., Awaitable[Response]], request: Any, timeout_ms: float
 ) -> Response:
     """Call another service; only remote reads are retried. Raises PeerFailed."""
@@ -130,7 +129,7 @@ def ignore_reasons(*reasons: str) -> Iterator[None]:
             raise
 
 
-async def call_with_retries(
+async def call_with_retries[Response](
     method: Callable[..., Awaitable[Response]], request: Any, deadline: Deadline
 ) -> Response:
     """Retry transient failures until the deadline. Raises PeerFailed or Indeterminate."""

@@ -32,7 +32,7 @@ class Credentials:
         self.store_ca = self.store_directory / "ca.crt"
 
     @classmethod
-    def from_environment(cls) -> "Credentials | None":
+    def from_environment(cls) -> Credentials | None:
         directory = os.environ.get(VARIABLE)
         return cls(Path(directory)) if directory else None
 

@@ -5,13 +5,12 @@ separately takes a result for each. One that adds them up or writes after readin
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo_client import DynamoError, Item, StrongItem, StrongTable, Table, Write
 from dynamo_shop.util.concurrency import split_batches
 from dynamo_shop.util.deadline import Deadline
 
-T = TypeVar("T")
 BATCH_ITEMS, TIMEOUT_MS = 500, 5_000
 
 
@@ -82,7 +81,7 @@ async def write_batch(table: Table, writes: Sequence[Write], deadline: Deadline)
         require_success(await table.batch_put(part, timeout_ms=deadline.left_ms()))
 
 
-def require_success(results: Sequence[T | DynamoError]) -> Sequence[T]:
+def require_success[T](results: Sequence[T | DynamoError]) -> Sequence[T]:
     """Return a batch's results, or raise the first error among them."""
     for result in results:
         if isinstance(result, DynamoError):
@@ -90,11 +89,11 @@ def require_success(results: Sequence[T | DynamoError]) -> Sequence[T]:
     return cast("Sequence[T]", results)
 
 
-def require_all(results: Mapping[str, T | DynamoError]) -> dict[str, T]:
+def require_all[T](results: Mapping[str, T | DynamoError]) -> dict[str, T]:
     """Like `require_success`, for results by id."""
     return dict(zip(results, require_success(list(results.values())), strict=True))
 
 
-def drop_errors(results: Mapping[str, T | DynamoError]) -> dict[str, T]:
+def drop_errors[T](results: Mapping[str, T | DynamoError]) -> dict[str, T]:
     """Return the results of the items that could be read."""
     return {id: each for id, each in results.items() if not isinstance(each, DynamoError)}

@@ -10,7 +10,7 @@ are retried in the next batch until their deadlines. No state outlives the calls
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from dynamo_client import Item, OutcomeUnknown, Unavailable
 from dynamo_shop.domain.errors import DeadlineExpired, Indeterminate, ShopError
@@ -37,7 +37,7 @@ class SiblingTable(UpdatableTable, Protocol):
         """Read all values of an item."""
 
 
-class ChangeBatcher(Generic[State]):
+class ChangeBatcher[State]:
     """Coalesces writes to one table. `join` merges siblings; `as_value` encodes the result."""
 
     def __init__(
@@ -75,8 +75,8 @@ class ChangeBatcher(Generic[State]):
     async def _write(
         self,
         key: str | bytes,
-        batch: "list[_PendingChange[State]]",
-        queue: "_ItemQueue[State]",
+        batch: list[_PendingChange[State]],
+        queue: _ItemQueue[State],
         deadline_s: float,
     ) -> None:
         """Write a batch under the first change's deadline, raising only that change's error."""
@@ -118,7 +118,7 @@ class WriteCoalescer(ChangeBatcher[State]):
         return self._join((await self._table.get(key, timeout_ms=timeout_ms)).values)
 
 
-class _PendingChange(Generic[State]):
+class _PendingChange[State]:
     """One call's change and its outcome so far."""
 
     def __init__(self, change: Callable[[State], State]) -> None:
@@ -159,7 +159,7 @@ class _PendingChange(Generic[State]):
         return isinstance(self._failure, OutcomeUnknown | Indeterminate)
 
 
-class _ItemQueue(Generic[State]):
+class _ItemQueue[State]:
     """The pending changes to one item."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ Every retry applies the write with that same choice, which makes it idempotent.
 import hashlib
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo_client import Conflict, StrongTable
 from dynamo_shop.domain.errors import (
@@ -25,10 +25,8 @@ KEY_CHARS_MIN = 32
 _FORMAT = 1
 _KEY = re.compile(rf"[A-Za-z0-9_-]{{{KEY_CHARS_MIN},{ID_CHARS_MAX}}}")
 
-Choice = TypeVar("Choice")
 
-
-async def choose_once(
+async def choose_once[Choice](
     table: StrongTable,
     key: str,
     request: list[Any],

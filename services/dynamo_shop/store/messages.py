@@ -1,7 +1,7 @@
 """Protobuf messages as stored values: `[format, bytes]`."""
 
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
@@ -9,14 +9,12 @@ from dynamo_shop.domain.errors import MalformedRecord
 
 _FORMAT = 1
 
-Stored = TypeVar("Stored", bound=Message)
-
 
 def encode_message(message: Message) -> list[Any]:
     return [_FORMAT, message.SerializeToString(deterministic=True)]
 
 
-def decode_message(kind: type[Stored], value: Any) -> Stored:
+def decode_message[Stored: Message](kind: type[Stored], value: Any) -> Stored:
     """Return an empty message for None. Raises UnreadableValue."""
     match value:
         case None:

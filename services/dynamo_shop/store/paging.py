@@ -2,15 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from dynamo_client import Entry, InvalidRequest, StrongTable, Table
 from dynamo_shop.domain.errors import InvalidArgument, InvalidPageToken
 from dynamo_shop.util.deadline import Deadline
 
 _TOKEN_CHARS, _SCAN_ENTRIES = 200, 500
-
-T = TypeVar("T")
 
 
 def parse_limit(limit: int, default: int, most: int) -> int:
@@ -32,7 +29,7 @@ def build_page_token(entries: Sequence[Entry], limit: int) -> str:
     return entries[-1].sort_key.decode() if len(entries) == limit else ""
 
 
-async def query_matching(
+async def query_matching[T](
     table: Table | StrongTable,
     key: str,
     load: Callable[[Entry], Awaitable[T | None]],

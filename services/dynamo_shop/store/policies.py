@@ -5,7 +5,7 @@ for longer only while the store does not answer.
 """
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -22,9 +22,6 @@ REFRESH_TIMEOUT_MS = 200
 """How long a request waits for the store before it uses the previous copy."""
 POLICY_BYTES_MAX = 256 << 10
 """Raising it lengthens the pause in which a process parses an edited policy."""
-
-Document = TypeVar("Document", bound=Message)
-Parsed = TypeVar("Parsed")
 
 
 class PolicyTable:
@@ -46,7 +43,7 @@ class PolicyTable:
         }
 
 
-class Policy(Generic[Document, Parsed]):
+class Policy[Document: Message, Parsed]:
     """`default` applies until the first edit. `parse` validates, raising InvalidArgument."""
 
     def __init__(

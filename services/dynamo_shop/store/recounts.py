@@ -22,7 +22,7 @@ async def repeat_recount(recount: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             await recount()
-        except (DynamoError, ShopError):
+        except DynamoError, ShopError:
             await asyncio.sleep(retry_s)
             retry_s = min(2 * retry_s, RETRY_S_MAX)
         else:

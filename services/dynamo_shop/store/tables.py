@@ -59,7 +59,7 @@ class TableSpec(NamedTuple):
         quorum = {} if self.conflict_rule == "strong" else {"quorum": "global"}
         return {"regions": place_globally(holders), **quorum}
 
-    def for_service(self, service: str) -> "TableSpec":
+    def for_service(self, service: str) -> TableSpec:
         """Return the table that a service uses in a secured shop.
 
         Idempotency keys are hashed and have no prefix, so each service gets a table of its own.

@@ -349,7 +349,7 @@ async def _run_handler(
     """Return the next due time. A failing handler must not block other timers."""
     try:
         next_ms = await handler(id, since_ms)
-    except (ShopError, DynamoError):
+    except ShopError, DynamoError:
         next_ms = wall_ms() + RETRY_DELAY_MS
     except Exception:
         structlog.get_logger().exception("timer handler failed", id=id)

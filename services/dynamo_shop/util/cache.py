@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from cachetools import TTLCache
 
@@ -16,11 +15,8 @@ REFRESH_TIMEOUT_MS = 300
 REFRESH_DEADLINE_MS = 3_000
 """How long the refresh itself may take."""
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
-
-class Cache(Generic[K, V]):
+class Cache[K: Hashable, V]:
     """Holds up to `size` values for `ttl_s` each; the least recently used one is evicted."""
 
     def __init__(self, size: int, ttl_s: float) -> None:
@@ -72,7 +68,7 @@ class Cache(Generic[K, V]):
         self._values.clear()
 
 
-class LastingCopy(Generic[V]):
+class LastingCopy[V]:
     """One value from a peer or the store. It is used for `ttl_s`, and for longer only while its
     source fails or is slow. A refresh outlasts the request that waits for it, so the copy also
     follows a source in a distant region."""
@@ -117,7 +113,7 @@ class LastingCopy(Generic[V]):
                 return task.result()
         return self.last
 
-    def _on_refreshed(self, task: "asyncio.Task[V]") -> None:
+    def _on_refreshed(self, task: asyncio.Task[V]) -> None:
         has_value = not task.cancelled() and task.exception() is None
         if task is self._refreshing:  # otherwise it was invalidated meanwhile
             self._refreshing = None

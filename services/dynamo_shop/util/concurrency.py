@@ -2,18 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence, Sized
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-U = TypeVar("U")
+from typing import Any
 
 
-def split_batches(items: Sequence[T], size: int) -> list[Sequence[T]]:
+def split_batches[T](items: Sequence[T], size: int) -> list[Sequence[T]]:
     """Return consecutive slices of at most `size` items; none for no items."""
     return [items[start : start + size] for start in range(0, len(items), size)]
 
 
-async def for_each(
+async def for_each[T](
     items: Iterable[T], action: Callable[[T], Awaitable[object]], concurrency: int
 ) -> None:
     """Run `action` on each item, starting them in order.
@@ -39,7 +36,7 @@ async def for_each(
         raise failures[0]
 
 
-async def await_both(first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
+async def await_both[T, U](first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
     """Run two operations at once. Both finish before an error is raised; the first's wins."""
     one, other = asyncio.ensure_future(first), asyncio.ensure_future(second)
     await asyncio.gather(one, other, return_exceptions=True)

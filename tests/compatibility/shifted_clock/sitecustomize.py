@@ -25,7 +25,7 @@ class ShiftedDatetime(datetime.datetime):
     __slots__ = ()  # C extensions check the size of the class.
 
     @classmethod
-    def now(cls, tz: datetime.tzinfo | None = None) -> "ShiftedDatetime":
+    def now(cls, tz: datetime.tzinfo | None = None) -> ShiftedDatetime:
         return cls.fromtimestamp(time.time(), tz)
 
 

@@ -142,7 +142,7 @@ class Readers:
         self.slowest_s = 0.0
         self._stopped = False
 
-    async def __aenter__(self) -> "Readers":
+    async def __aenter__(self) -> Readers:
         self._group = asyncio.TaskGroup()
         await self._group.__aenter__()
         for kind in ("client", "server"):

@@ -37,7 +37,7 @@ class OwnerOutage:
         self.owners, (self.one, self.other) = list(order[:3]), order[3:]
         self.cluster.pass_ms(LATER_MS)
 
-    def crash_owners(self) -> "OwnerOutage":
+    def crash_owners(self) -> OwnerOutage:
         for owner in self.owners:
             self.cluster.crash(owner)
         return self

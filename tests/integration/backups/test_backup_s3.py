@@ -291,7 +291,7 @@ async def s3_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
 def _create_bucket(name: str) -> bool:
     try:
         boto3.Session().client("s3").create_bucket(Bucket=name)
-    except (BotoCoreError, ClientError):
+    except BotoCoreError, ClientError:
         return False
     return True
 

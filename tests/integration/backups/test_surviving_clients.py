@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import pytest
@@ -35,8 +35,6 @@ from dynamo_shop.runtime.hosting.serve import ServeOptions, run_services
 from dynamo_shop.services.registry import SERVICES
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
-
-T = TypeVar("T")
 
 
 class Interrupted(Exception):
@@ -70,7 +68,7 @@ async def catch_up(cluster: LocalCluster, db: Database) -> None:
     await until(lambda: (db.ring().epoch, {*db.view().tables}) == current, "the client caught up")
 
 
-async def retry(request: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](request: Callable[[], Awaitable[T]]) -> T:
     while True:
         with suppress(Unavailable):
             return await request()

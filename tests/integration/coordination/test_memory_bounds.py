@@ -69,7 +69,7 @@ class MemorySampler:
     def __init__(self, cluster: ClusterProcess, *names: str) -> None:
         self._pids = {name: cluster.pid(name) for name in names}
 
-    async def __aenter__(self) -> "MemorySampler":
+    async def __aenter__(self) -> MemorySampler:
         self.first = {name: rss_anon(pid) for name, pid in self._pids.items()}
         self.peak = dict(self.first)
         self._task = asyncio.create_task(self._watch())

@@ -295,7 +295,7 @@ async def test_opening_races_with_other_openings_and_the_last_close(tmp_path: Pa
 
     events = [asyncio.Event() for _ in range(5)]
     together = [count(None, events[0]) for _ in range(3)]
-    versions = await asyncio.gather(*together, *map(count, events, events[1:]))
+    versions = await asyncio.gather(*together, *map(count, events, events[1:], strict=False))
     assert sorted(versions) == [*range(1, 8)]
     assert not (tmp_path / "data" / SOCKET).exists()
 

@@ -41,7 +41,7 @@ class Load:
         for first in range(0, KEYS, 50):
             await asyncio.gather(*(self._put(key, 0) for key in keys[first : first + 50]))
 
-    async def __aenter__(self) -> "Load":
+    async def __aenter__(self) -> Load:
         self._stopped = False
         self._group = asyncio.TaskGroup()
         await self._group.__aenter__()

@@ -89,7 +89,7 @@ class Site(ClusterProcess):
         await until(lambda: len(list_reports()) > before, f"{name} reports its cycles")
         return list_reports()[-1]
 
-    async def find_cycles(self, work: "Callable[[Site], Awaitable[None]]") -> set[str]:
+    async def find_cycles(self, work: Callable[[Site], Awaitable[None]]) -> set[str]:
         """Return the cycles that n1 has after a second round. The first one imports modules."""
         for _ in range(2):
             self.rounds += 1

@@ -30,7 +30,7 @@ class Readers:
         self.reads = 0
         self._stopped = False
 
-    async def __aenter__(self) -> "Readers":
+    async def __aenter__(self) -> Readers:
         self._group = asyncio.TaskGroup()
         await self._group.__aenter__()
         for reads, r in (("client", None), ("client", 1), ("server", None), ("server", 1)):

@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from clusters.recovery_cluster import TIMEOUT_MS, Cluster, run_command, use_small_segments
@@ -30,7 +30,6 @@ from dynamo_node.runtime.node import Node
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
-T = TypeVar("T")
 
 KEYS = [f"key {number}" for number in range(18)]
 SINGLE: dict[str, Any] = {"n": 1, "r": 1, "w": 1, "timeout_ms": TIMEOUT_MS}
@@ -112,7 +111,7 @@ async def wait_until_reinstated(root: Path) -> None:
     await until(lambda: load_plan(root) is None, "the node has carried out its plan", 60)
 
 
-def use_dynamodb(cluster: Cluster, work: Callable[[Any], T]) -> Awaitable[T]:
+def use_dynamodb[T](cluster: Cluster, work: Callable[[Any], T]) -> Awaitable[T]:
     def run() -> T:
         with ThreadedGateway(cluster.local.seeds) as gateway:
             return work(create_client(gateway.endpoint))

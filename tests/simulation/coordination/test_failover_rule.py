@@ -118,7 +118,7 @@ def test_no_call_waits_long_for_a_frozen_node(node: str) -> None:
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(open_client(simulation)) for _ in CALLS]
             simulation.cluster.machines[node].pause()
-            calls = map(partial, CALLS.values(), clients)
+            calls = map(partial, CALLS.values(), clients, strict=False)
             pauses = await asyncio.gather(*[find_longest_ms(simulation, call) for call in calls])
             simulation.cluster.machines[node].resume()
             await simulation.passing(200)  # the first attempts arrive before their deadlines

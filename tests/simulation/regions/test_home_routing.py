@@ -190,7 +190,7 @@ def test_the_last_unit_is_sold_once_while_home_fails(fault: str, delay_ms: int) 
                 outcome = await db.outcome(unknown.operation_id, timeout_ms=5000)
                 assert outcome != "unknown"
                 return buyer if outcome == "applied" else ""
-            except (Conflict, Unavailable):
+            except Conflict, Unavailable:
                 return ""
             return buyer
 

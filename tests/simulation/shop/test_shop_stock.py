@@ -73,7 +73,7 @@ class InventorySimulation:
                 return await task
             except FailedPrecondition:
                 return None
-            except (ShopError, DynamoError, asyncio.CancelledError):
+            except ShopError, DynamoError, asyncio.CancelledError:
                 continue
         return None
 

@@ -21,7 +21,7 @@ class MemoryNode(LocalReplicas):
 
     placement, due_index = 0, None
 
-    def __init__(self, nodes: "MemoryNodes", number: int) -> None:
+    def __init__(self, nodes: MemoryNodes, number: int) -> None:
         self._nodes, self._cluster, self._number = nodes, nodes.cluster, number
         self.pages: dict[str, bytes] = {}
         self.put_meta, self.get_meta = self.pages.__setitem__, self.pages.get

@@ -52,7 +52,7 @@ class FramesClient:
         self._ids, self._partitions = count(1), 0
         self.theirs: Hello | Refusal | None = None
 
-    async def __aenter__(self) -> "FramesClient":
+    async def __aenter__(self) -> FramesClient:
         self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self._port)
         if self._hello is not None:
             self._writer.write(encode_hello(self._hello))

@@ -39,7 +39,7 @@ class VerifiedLoad:
         self._stack = AsyncExitStack()
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def __aenter__(self) -> "VerifiedLoad":
+    async def __aenter__(self) -> VerifiedLoad:
         seeds, timeout_ms = self._seeds, self._timeout_ms
         databases = [
             await self._stack.enter_async_context(connect(seeds, timeout_ms=timeout_ms))

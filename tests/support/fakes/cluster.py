@@ -29,16 +29,16 @@ Raw = tuple[Any, ...]
 Rule = Callable[["FakeNode", Link, Raw], None]
 
 
-def silent(node: "FakeNode", link: Link, message: Raw) -> None:
+def silent(node: FakeNode, link: Link, message: Raw) -> None:
     """Ignore the request, like a paused node."""
 
 
-def hang_up(node: "FakeNode", link: Link, message: Raw) -> None:
+def hang_up(node: FakeNode, link: Link, message: Raw) -> None:
     """Close the connection, like a killed node."""
     link.abort("killed")
 
 
-def lost_answer(node: "FakeNode", link: Link, message: Raw) -> None:
+def lost_answer(node: FakeNode, link: Link, message: Raw) -> None:
     """Apply the request, but close the connection before responding."""
     node.dropped_responses.add(message[1])
     node.feed_later(Received(node.number(link), (message,)))
@@ -48,7 +48,7 @@ def lost_answer(node: "FakeNode", link: Link, message: Raw) -> None:
 def refuse(failure: Failure) -> Rule:
     """Respond with a failure."""
 
-    def answer(node: "FakeNode", link: Link, message: Raw) -> None:
+    def answer(node: FakeNode, link: Link, message: Raw) -> None:
         link.send(failed(message[1], failure))
 
     return answer
@@ -57,7 +57,7 @@ def refuse(failure: Failure) -> Rule:
 def reply(*answer: Any) -> Rule:
     """Respond with a fixed message, given as its kind and the fields after the id."""
 
-    def answering(node: "FakeNode", link: Link, message: Raw) -> None:
+    def answering(node: FakeNode, link: Link, message: Raw) -> None:
         link.send((answer[0], message[1], *answer[1:]))
 
     return answering
@@ -66,7 +66,7 @@ def reply(*answer: Any) -> Rule:
 class FakeNode:
     """One node's listener, fault rules and log of client requests."""
 
-    def __init__(self, cluster: "FakeCluster", name: NodeId) -> None:
+    def __init__(self, cluster: FakeCluster, name: NodeId) -> None:
         self.cluster, self.name = cluster, name
         self.asked: list[Raw] = []
         self.dropped_responses: set[int] = set()

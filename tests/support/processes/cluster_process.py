@@ -112,7 +112,7 @@ class ClusterProcess:
         self._by_hand: dict[str, Program] = {}
         self._ending: dict[str, int] = {}
 
-    async def __aenter__(self) -> "ClusterProcess":
+    async def __aenter__(self) -> ClusterProcess:
         try:
             await self.start()
         except BaseException:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 from urllib.request import ProxyHandler, build_opener
 
 from timing.polling import poll
@@ -15,7 +14,6 @@ from timing.polling import poll
 from dynamo_node.embedded.shared.sockets import SOCKET, connect_to
 from dynamo_node.local.cluster_directory import LOCK
 
-T = TypeVar("T")
 TIMEOUT_S = 90
 LOG = "output.log"
 
@@ -50,7 +48,7 @@ def read_log(directory: Path) -> str:
     return text
 
 
-def wait_for(probe: Callable[[], T]) -> T:
+def wait_for[T](probe: Callable[[], T]) -> T:
     """Return the probe's first true result. An OSError counts as false."""
 
     def try_probe() -> T | None:

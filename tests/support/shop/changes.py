@@ -60,7 +60,7 @@ class MemoryChanges:
         keys, self._ready = list(self._ready), deque()
         return keys
 
-    def __aiter__(self) -> "MemoryChanges":
+    def __aiter__(self) -> MemoryChanges:
         return self
 
     async def __anext__(self) -> Entry:

@@ -69,7 +69,7 @@ class MemoryDocuments:
         records = (self.read_record(key.encode()) for key in keys)
         return [plain_item(Item(siblings(each), b""), MSGPACK) for each in records]
 
-    def split_off(self) -> "MemoryDocuments":
+    def split_off(self) -> MemoryDocuments:
         """Move the records to another side, and continue as a node that has none."""
         other = MemoryDocuments(self.store, self.name)
         other.records = self.records
@@ -77,7 +77,7 @@ class MemoryDocuments:
         self._side = next(_SIDES)
         return other
 
-    def sync_from(self, other: "MemoryDocuments") -> None:
+    def sync_from(self, other: MemoryDocuments) -> None:
         for key, record in other.records.items():
             self.records[key] = merge(self.of(key), record, "crdt", WINDOW)
 

@@ -120,7 +120,7 @@ class Shopper:
         await eventually(is_shown)
         await self.open(self.url)
 
-    async def register(self, name: str, role: str = "") -> "Shopper":
+    async def register(self, name: str, role: str = "") -> Shopper:
         credentials = {"email": f"{name}@example.com", "password": PASSWORD}
         await self.open("/register")
         await self.submit("/register", **credentials)

@@ -120,7 +120,7 @@ class ShopScenario:
                 self.answers.setdefault(name, set()).add(response)
                 return
 
-    async def cancel_order(self, name: str, buying: "asyncio.Future[None]") -> None:
+    async def cancel_order(self, name: str, buying: asyncio.Future[None]) -> None:
         """Once the order exists, race the saga to cancel the order, payment or shipment."""
         id, orders = order_id_of(name, "buy"), self.shop.store.strong("shop_order")
         while (id.encode(), b"") not in orders.items:

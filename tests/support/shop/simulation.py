@@ -21,7 +21,7 @@ from dynamo_shop.services.registry import SERVICES
 from shop.store import Fault, MemoryStore
 
 EPOCH_MS = 10**12
-_IN_PROCESS: ContextVar["Process | None"] = ContextVar("process", default=None)
+_IN_PROCESS: ContextVar[Process | None] = ContextVar("process", default=None)
 """The process that owns the current task; child tasks inherit it."""
 FAULTS = (Fault.REFUSED, Fault.LOST, Fault.ACK_LOST, Fault.LATE)
 
@@ -49,7 +49,7 @@ class SimulatedShop:
         self.others = others or {}
         self.processes: list[Process] = []
 
-    def start(self) -> "Process":
+    def start(self) -> Process:
         asyncio.get_running_loop().set_task_factory(_task_of_process)
         process = Process(self)
         self.processes.append(process)
@@ -93,13 +93,13 @@ class Process:
             if service.work is not None and name not in shop.others:
                 self.run(self._run_background(service.work, self.servicers[name]))
 
-    def run(self, coroutine: Any) -> "asyncio.Task[Any]":
+    def run(self, coroutine: Any) -> asyncio.Task[Any]:
         """Start a task owned by this process."""
         context = copy_context()
         context.run(_IN_PROCESS.set, self)
         return asyncio.get_running_loop().create_task(coroutine, context=context)
 
-    def add(self, task: "asyncio.Task[Any]") -> None:
+    def add(self, task: asyncio.Task[Any]) -> None:
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         if not self.is_alive:
@@ -110,7 +110,7 @@ class Process:
         for task in list(self._tasks):
             task.cancel()
 
-    def stub(self, name: str, kind: object) -> "_Stub":
+    def stub(self, name: str, kind: object) -> _Stub:
         """Like `Peers.stub`, but routes each call to a random live process."""
         return _Stub(self._shop, name)
 
@@ -125,13 +125,13 @@ class Process:
         while True:
             try:
                 await work(servicer)
-            except (ShopError, DynamoError):
+            except ShopError, DynamoError:
                 await passing(1)
 
 
 def _task_of_process(
     loop: asyncio.AbstractEventLoop, coroutine: Any, context: Context | None = None
-) -> "asyncio.Task[Any]":
+) -> asyncio.Task[Any]:
     task = asyncio.Task(coroutine, loop=loop, context=context)
     process = (context or copy_context()).get(_IN_PROCESS)
     if process is not None:

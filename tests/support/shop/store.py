@@ -104,7 +104,7 @@ class MemoryStore:
         kind = MemoryDocuments if name in DOCUMENTS else MemoryTable
         return self._others.setdefault(name, kind(self, name))
 
-    def strong(self, name: str) -> "MemoryStrongTable":
+    def strong(self, name: str) -> MemoryStrongTable:
         return self._strong.setdefault(name, MemoryStrongTable(self, name))
 
     def get_restore_id(self) -> str:
@@ -296,7 +296,7 @@ class MemoryStrongTable:
         limit: int | None = None,
         after: bytes | None = None,
         timeout_ms: float | None = None,
-    ) -> "StrongScan":
+    ) -> StrongScan:
         return StrongScan(self, limit, after)
 
     def dump(self) -> dict[FullKey, list[Any]]:
@@ -448,7 +448,7 @@ class MemoryTable:
         after: bytes | None = None,
         r: int | None = None,
         timeout_ms: float | None = None,
-    ) -> "Scan":
+    ) -> Scan:
         return Scan(self, limit or len(self.items), MSGPACK.decode(after) if after else [b"", b""])
 
     def dump(self) -> dict[FullKey, list[Any]]:
@@ -485,7 +485,7 @@ class Scan:
         left = any(full_key > self._after for full_key in self._table.items)
         return MSGPACK.encode(list(self._after)) if left else None
 
-    def __aiter__(self) -> "Scan":
+    def __aiter__(self) -> Scan:
         return self
 
     async def __anext__(self) -> Entry:

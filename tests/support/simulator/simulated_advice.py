@@ -140,7 +140,7 @@ class Measurement:
 
     def run(
         self, table: TableConfig, settings: TableConfig | None = None, seed: int = 1
-    ) -> "Measurement":
+    ) -> Measurement:
         """Measure `table`, after altering it to `settings`."""
 
         async def scenario(simulation: Simulation, _: Database) -> None:

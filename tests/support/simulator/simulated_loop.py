@@ -85,7 +85,7 @@ class Simulation:
     def check_reported_outcome(self, *_: object) -> None:
         """Ignore write results: these tests check what clients read."""
 
-    def run(self, scenario: Callable[["Simulation", Database], Awaitable[T]]) -> T:
+    def run(self, scenario: Callable[[Simulation, Database], Awaitable[T]]) -> T:
         """Start the nodes, connect a client and run the scenario."""
         JITTER.seed(self.world.seed)
         with pytest.MonkeyPatch.context() as patch:
@@ -120,7 +120,7 @@ class Simulation:
     async def _has_node_upkeep(self) -> bool:
         return self.has_upkeep
 
-    async def _connected(self, scenario: Callable[["Simulation", Database], Awaitable[T]]) -> T:
+    async def _connected(self, scenario: Callable[[Simulation, Database], Awaitable[T]]) -> T:
         for machine in self.cluster.machines.values():
             machine.start()
         try:

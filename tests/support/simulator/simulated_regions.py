@@ -45,7 +45,7 @@ class RegionSimulation(Simulation):
             self.cluster.network.regions[f"c-{region}"] = region
         self.cluster.network.regions[CLIENT] = shape.regions[0]
 
-    def run(self, scenario: Callable[["RegionSimulation", Database], Awaitable]):
+    def run(self, scenario: Callable[[RegionSimulation, Database], Awaitable]):
         async def closing(simulation, db):
             async with self._clients:
                 return await scenario(simulation, db)

@@ -5,9 +5,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
-T = TypeVar("T")
 GRAIN_S = 0.02
 TIMEOUT_S = 60.0
 
@@ -19,7 +17,7 @@ async def pause() -> None:
             await asyncio.Event().wait()
 
 
-async def eventually(probe: Callable[[], Awaitable[T]]) -> T:
+async def eventually[T](probe: Callable[[], Awaitable[T]]) -> T:
     """Return the probe's first true result. Raises TimeoutError after TIMEOUT_S."""
     async with asyncio.timeout(TIMEOUT_S):
         while not (result := await probe()):
@@ -27,7 +25,7 @@ async def eventually(probe: Callable[[], Awaitable[T]]) -> T:
     return result
 
 
-def poll(probe: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
+def poll[T](probe: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
     """Block until the probe's first true result. Raises AssertionError after `timeout_s`."""
     deadline_s = time.monotonic() + timeout_s
     while not (result := probe()):

@@ -3,9 +3,7 @@
 import asyncio
 import selectors
 from collections.abc import Coroutine, Mapping
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -59,7 +57,7 @@ class _Selector(selectors.BaseSelector):
         return self._keys
 
 
-def run_virtually(main: Coroutine[Any, Any, Result]) -> Result:
+def run_virtually[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Like `asyncio.run`, in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main)

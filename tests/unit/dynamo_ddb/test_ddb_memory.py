@@ -20,7 +20,7 @@ async def test_reservations_are_granted_in_order_within_the_budget() -> None:
                 await asyncio.sleep(0)
             running.remove(name)
 
-    await asyncio.gather(*map(run, "abcde", (0.5, 0.4, 3, 0.05, 0.05)))
+    await asyncio.gather(*map(run, "abcde", (0.5, 0.4, 3, 0.05, 0.05), strict=False))
     assert seen == ["a", "ab", "c", "d", "de"]
 
 

@@ -200,6 +200,8 @@ async def open_client(service: Service, **options: int) -> AsyncIterator[FrameCl
 
 
 GZIP = {b"grpc-encoding": b"gzip"}
+
+
 @pytest.mark.parametrize(
     ("body", "headers", "status"),
     [

@@ -119,7 +119,7 @@ def test_larger_memtables_leave_room_for_fewer_workers(tmp_path, monkeypatch):
 def test_merged_metrics_have_each_family_once():
     text = b'# HELP a A.\n# TYPE a gauge\na 1.0\n# HELP b B.\n# TYPE b gauge\nb{x="{ y"} 2.0\n'
     empty = b"# HELP b B.\n# TYPE b gauge\n"
-    merged = merge_expositions(map(add_worker_label, (empty, text, text), range(3)))
+    merged = merge_expositions(map(add_worker_label, (empty, text, text), range(3), strict=False))
     assert {
         family.name: [(sample.labels, sample.value) for sample in family.samples]
         for family in text_string_to_metric_families(merged.decode())

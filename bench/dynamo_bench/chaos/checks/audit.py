@@ -75,7 +75,7 @@ class Auditor:
         self._set = LinkSet(callbacks, credentials=credentials)
         self.ring: Ring | None = None
 
-    async def __aenter__(self) -> "Auditor":
+    async def __aenter__(self) -> Auditor:
         await self._set.__aenter__()
         return self
 
@@ -184,7 +184,7 @@ class Auditor:
     ) -> Message | None:
         try:
             link = await self._link(node)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return None
         number = next(self._numbers)
         future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
@@ -193,7 +193,7 @@ class Auditor:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 return await future
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return None
         finally:
             del self._waiting[number]

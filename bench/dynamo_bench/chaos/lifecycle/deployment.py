@@ -132,7 +132,7 @@ class Deployment:
 
     async def start_clone(
         self, stack: AsyncExitStack, name: str | None, *, gateways: int = 0
-    ) -> "Deployment":
+    ) -> Deployment:
         """Run an empty node with this cluster's id, secrets and locations, and by default name."""
         (directory := self.directory / "clone").mkdir()
         clone = Deployment(directory, 0, self.patience_s, gateways=gateways, secrets=self.secrets)

@@ -52,7 +52,7 @@ class Commands:
             try:
                 await self._db.evict_region(region)
                 break
-            except (Unavailable, InvalidRequest):
+            except Unavailable, InvalidRequest:
                 if time.monotonic() > deadline:
                     raise
             await asyncio.sleep(RETRY_S)

@@ -223,7 +223,7 @@ class RegionLoad:
             status = "ok"
         except OutcomeUnknown:
             status = "unknown"
-        except (Unavailable, SoldOut, TransactionCancelled, TransactionConflict):
+        except Unavailable, SoldOut, TransactionCancelled, TransactionConflict:
             pass
         except DynamoError as error:
             self.history.errors.append(f"a {kind} write in {self._region}: {error!r}")

@@ -124,7 +124,7 @@ class History:
     extended_at: float = inf
     """When the late table's index and log were first reported as ready."""
 
-    def cut(self, began: float, ended: float) -> "History":
+    def cut(self, began: float, ended: float) -> History:
         """Return the history of a snapshot: any write that overlaps it may be in it, or not."""
         attempts = [
             each if each.ended < began else each._replace(outcome="unknown")

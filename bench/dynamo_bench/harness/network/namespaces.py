@@ -49,7 +49,7 @@ class Namespaces:
             for i, name in enumerate(self._names)
         }
 
-    async def __aenter__(self) -> "Namespaces":
+    async def __aenter__(self) -> Namespaces:
         try:
             self._create()
         except BaseException:

@@ -40,7 +40,7 @@ class Proxy:
         self.connections: dict[ProxiedConnection, None] = {}
         self._servers: list[Acceptor] = []
 
-    async def __aenter__(self) -> "Proxy":
+    async def __aenter__(self) -> Proxy:
         for node, (front, own) in self._ports.items():
             server = await accept_connections(self._protocol_factory(node, own), HOST, front)
             self._servers.append(server)
@@ -79,7 +79,7 @@ class ProxiedConnection:
         self._dialing: asyncio.Task[None] | None = None
         proxy.connections[self] = None
 
-    def on_data(self, side: "ProxySocket", data: bytes) -> None:
+    def on_data(self, side: ProxySocket, data: bytes) -> None:
         """Forward data, or buffer it until the caller is identified."""
         if side.flow is not None:
             side.enqueue(data)
@@ -140,7 +140,7 @@ class ProxiedConnection:
 class ProxySocket(asyncio.Protocol):
     """One of the two sockets of a proxied connection."""
 
-    other: "ProxySocket"
+    other: ProxySocket
 
     def __init__(self, connection: ProxiedConnection) -> None:
         self._connection = connection

@@ -85,7 +85,7 @@ class OrderTotals:
         for line in order.lines:
             self.odd.update(find_anomalies(order, line))
 
-    def differences(self, stored: "OrderTotals") -> Iterator[str]:
+    def differences(self, stored: OrderTotals) -> Iterator[str]:
         """Describe each total that differs between the file (self) and the store."""
         for name in ("invoices", "totals", "sold", "carts", "odd"):
             expected, actual = getattr(self, name), getattr(stored, name)

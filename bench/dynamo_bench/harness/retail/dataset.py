@@ -67,7 +67,7 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
                 if _is_total(cells):
                     continue
                 try:
-                    yield tuple(map(operator.call, parsers, cells))
+                    yield tuple(map(operator.call, parsers, cells, strict=False))
                 except InputError:
                     raise
                 except (OverflowError, ValueError) as error:

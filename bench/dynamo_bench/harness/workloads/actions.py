@@ -40,7 +40,7 @@ class Profile(NamedTuple):
     names: Sequence[tuple[bytes, bytes]] = ()
     """The key and sort key of the first items, where it matters which nodes own them."""
 
-    def shrink(self, count: int) -> "Profile":
+    def shrink(self, count: int) -> Profile:
         """Keep the first `count` items. The latter half of them get the others' requests too."""
         own = count // 2
         spread = sum(self.weights[count:]) / (count - own)

@@ -41,7 +41,7 @@ class BaselineCluster:
         self._requesters: list[Requester] = []
         self._numbers = itertools.count()
 
-    async def __aenter__(self) -> "BaselineCluster":
+    async def __aenter__(self) -> BaselineCluster:
         self._path = Path(tempfile.mkdtemp(prefix="yardstick-", dir=self._parent))
         ports = [reserve_port() for _ in range(NODES)]
         try:

@@ -20,7 +20,7 @@ STORE, FETCH, PUT, GET = range(4)
 class Wire(asyncio.Protocol):
     """Either end of a connection. Passes the messages of each read to `received`, in order."""
 
-    def __init__(self, received: "Callable[[Wire, Iterator[Any]], None]") -> None:
+    def __init__(self, received: Callable[[Wire, Iterator[Any]], None]) -> None:
         self._received = received
         self._loop = asyncio.get_running_loop()
         self._incoming = msgpack.Unpacker(strict_map_key=False, max_buffer_size=1 << 28)

@@ -94,7 +94,7 @@ async def _require_all_nodes(cluster: Any) -> Sequence[Any]:
     return nodes
 
 
-def wrap_future(response: Any) -> "asyncio.Future[Any]":
+def wrap_future(response: Any) -> asyncio.Future[Any]:
     """Wrap a driver future, which completes on another thread, for asyncio."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Any] = loop.create_future()

@@ -108,7 +108,7 @@ class Experiment(NamedTuple):
         return {"format": FORMAT, "experiment": self.name, **self._asdict(), "tables": tables}
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> "Experiment":
+    def from_json(cls, document: Mapping[str, Any]) -> Experiment:
         """Raises ValueError for an unsupported format version."""
         if document.get("format") != FORMAT or "experiment" not in document:
             raise ValueError(f"expected an experiment in format {FORMAT}; run it again")

@@ -100,7 +100,9 @@ async def measure_rounds(
         plan.rounds, steps, measure, log=log, describe=", ".join, settle_s=plan.settle_s
     )
     return {
-        workload: list(map(Round, stats[workload, "singles"], stats[workload, "batches"]))
+        workload: list(
+            map(Round, stats[workload, "singles"], stats[workload, "batches"], strict=False)
+        )
         for workload in WORKLOADS
     }
 

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from itertools import takewhile
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
@@ -49,7 +49,6 @@ LINK_BYTES = "dynamo_link_bytes_total{"
 SHARE = 'dynamo_background_share{kind="exchange"}'
 
 Log = Callable[[str], None]
-Result = TypeVar("Result")
 
 
 class ShareSample(NamedTuple):
@@ -256,7 +255,7 @@ async def run_open_loop(
     return compute_stats(latencies, clock() - began, errors)
 
 
-async def wait_under_load(
+async def wait_under_load[Result](
     catching_up: Awaitable[Result], operate: Operate, plan: CatchUpPlan
 ) -> tuple[Result, LatencyStats]:
     stop = asyncio.Event()

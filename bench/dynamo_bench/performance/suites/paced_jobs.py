@@ -51,7 +51,7 @@ class Job(StrEnum):
     EXPORT = "export"
     ALL = "all"
 
-    def expand(self) -> list["Job"]:
+    def expand(self) -> list[Job]:
         """Return the jobs that this option selects."""
         return [*KEYS] if self is Job.ALL else [self]
 

@@ -189,7 +189,7 @@ def _run_threads(workers: list[Callable[[], Any]], seconds: float) -> LatencySta
     return compute_stats(latencies, time.perf_counter() - began, Counter())
 
 
-def _work(until: float, latencies: "array[float]", operate: Callable[[], Any]) -> None:
+def _work(until: float, latencies: array[float], operate: Callable[[], Any]) -> None:
     clock, record = time.perf_counter, latencies.append
     before = clock()
     while before < until:

@@ -58,7 +58,7 @@ class Fleet:
         self._processes: dict[tuple[str, str], ChildProcess] = {}
         """By program and zone."""
 
-    async def __aenter__(self) -> "Fleet":
+    async def __aenter__(self) -> Fleet:
         temporary = tempfile.TemporaryDirectory(prefix="dynamo-shop-", dir=self._parent)
         self._path = Path(self._stack.enter_context(temporary))
         self._stack.callback(self._save_node_logs)

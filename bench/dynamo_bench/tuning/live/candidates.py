@@ -76,7 +76,7 @@ class Candidate(NamedTuple):
 
     def judge_staleness(
         self, limit: StalenessLimit | None, traffic: TrafficSummary, *, is_present: bool = False
-    ) -> "Candidate":
+    ) -> Candidate:
         """Weigh the evidence that it has now, and replace the earlier verdict."""
         asked, config = limit or StalenessLimit(1.0, 0.0), self.config
         trial, bound = self.choice.probed, self.bound
@@ -116,7 +116,7 @@ class Ranking(NamedTuple):
 
     def revise(
         self, judge: Callable[[Candidate], Candidate], first: Sequence[Candidate] = ()
-    ) -> "Ranking":
+    ) -> Ranking:
         """Apply `judge` to each candidate and its row. Sort by `first`, then by what they lack."""
         places = {each.config: at for at, each in enumerate(first)}
         pairs = sorted(
@@ -132,7 +132,7 @@ class Ranking(NamedTuple):
         ]
         return Ranking(rows, candidates, judge(self.present))
 
-    def include_present(self) -> "Ranking":
+    def include_present(self) -> Ranking:
         """Give the present settings a row, in place of the same quorums if they qualify.
 
         Strict quorums that are never stale keep their row.

@@ -113,7 +113,7 @@ async def fetch_staleness(db: Database, table: str) -> Staleness | None:
     """Return what the nodes have measured, or None if they cannot tell."""
     try:
         report = await db.load_report(table, seconds=WINDOW_S, wait_s=None)
-    except (AccessDenied, Unavailable, UnknownTable):
+    except AccessDenied, Unavailable, UnknownTable:
         return None
     return report.tables[table].staleness
 

@@ -31,7 +31,7 @@ class Box(NamedTuple):
     right: float
     high: float
 
-    def overlaps(self, other: "Box") -> bool:
+    def overlaps(self, other: Box) -> bool:
         return (
             self.left < other.right
             and other.left < self.right
@@ -43,7 +43,7 @@ class Box(NamedTuple):
         x, y = point
         return hypot(max(self.left - x, x - self.right, 0), max(self.low - y, y - self.high, 0))
 
-    def is_in(self, other: "Box") -> bool:
+    def is_in(self, other: Box) -> bool:
         return (
             other.left <= self.left
             and self.right <= other.right

@@ -66,7 +66,7 @@ class LoadDriver:
         self._clients = ClientProcesses(CLIENT, spec, plan.processes, directory)
         self._keys = self._bytes = 0
 
-    async def __aenter__(self) -> "LoadDriver":
+    async def __aenter__(self) -> LoadDriver:
         await self._clients.__aenter__()
         return self
 

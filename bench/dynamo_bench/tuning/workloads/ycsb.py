@@ -67,7 +67,7 @@ def read_ycsb(file: Path) -> YcsbWorkload | None:
         try:
             if isfinite(value := int(text) if whole else float(text)) and value >= 0:
                 return value
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             pass
         kind = "whole number" if whole else "number"
         raise InputError(str(file), line, f"{name} must be a {kind} of 0 or more, not {text!r}")

@@ -1,14 +1,12 @@
 """Delete any number of items as consecutive batches, or beside the puts of a batch."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
 from dynamo.messages.batch import BATCH_ITEMS_MAX
 from dynamo_client._requests.batch.write import Write
 from dynamo_client._requests.handles import REMOVED
-
-T = TypeVar("T")
 
 _NOT_SENT = Failure(
     Code.NOT_SERVING,
@@ -16,7 +14,7 @@ _NOT_SENT = Failure(
 )
 
 
-async def delete_in_parts(
+async def delete_in_parts[T](
     items: list[tuple[bytes, bytes]],
     delete: Callable[[list[tuple[bytes, bytes]]], Awaitable[Sequence[T | DynamoError]]],
 ) -> list[T | DynamoError]:

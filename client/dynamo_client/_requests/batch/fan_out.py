@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from dynamo.errors import DynamoError, InvalidRequest, ValueTooLarge
 from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
@@ -10,8 +9,6 @@ from dynamo.messages.batch import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 CONCURRENCY = 128
 """Items of one batch in flight. Raising it helps on slow links; lowering it leaves more capacity
 for the client's other calls."""
-
-T = TypeVar("T")
 
 
 def check_size(size: int) -> None:
@@ -26,7 +23,7 @@ def check_count(items: int) -> None:
         raise InvalidRequest(f"the batch has {items} items, at most {BATCH_ITEMS_MAX}; split it")
 
 
-async def gather_results(
+async def gather_results[T](
     operations: Sequence[Callable[[], Awaitable[T]]], concurrency: int = CONCURRENCY
 ) -> list[T | DynamoError]:
     """Return each operation's result or error. Raises InvalidRequest if there are too many."""

@@ -8,13 +8,10 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from operator import attrgetter
 from types import NoneType
-from typing import TypeVar
 
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.util.builtin_types import is_number
 from dynamo_client._requests.ttl import parse_ttl_ms
-
-T = TypeVar("T")
 
 
 def find_ttl_errors(writes: Iterable[object]) -> dict[int, InvalidRequest]:
@@ -32,14 +29,14 @@ def find_ttl_errors(writes: Iterable[object]) -> dict[int, InvalidRequest]:
     return errors
 
 
-def omit_failed(writes: list[T], errors: Mapping[int, DynamoError]) -> list[T]:
+def omit_failed[T](writes: list[T], errors: Mapping[int, DynamoError]) -> list[T]:
     """Return the writes that have no error."""
     if not errors:
         return writes
     return [write for position, write in enumerate(writes) if position not in errors]
 
 
-def insert_errors(
+def insert_errors[T](
     results: list[T | DynamoError], errors: Mapping[int, DynamoError]
 ) -> list[T | DynamoError]:
     """Put the errors of the omitted writes in their places among the others' results."""

@@ -229,7 +229,7 @@ def parse_time(at: datetime | str, now_ms: int | None = None) -> datetime | None
         if time.utcoffset() is not None:
             return time.astimezone(UTC)
         problem = f"the time {at} has no zone"
-    except (OverflowError, TypeError, ValueError):
+    except OverflowError, TypeError, ValueError:
         problem = f"{at!r} is not a time"
     raise InvalidRequest(f"{problem}; use a form such as 2030-01-31T12:00:00Z, '5m ago' or latest")
 

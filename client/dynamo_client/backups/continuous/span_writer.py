@@ -179,7 +179,7 @@ class SpanWriter:
                 return False
         try:  # An earlier release's summary has fewer fields.
             stored = encode_summary(read_summary(self._location, self.id))
-        except (DamagedLog, InvalidRequest):
+        except DamagedLog, InvalidRequest:
             return False
         return stored in self._summaries and not self._lacks_chunk()
 

@@ -37,7 +37,7 @@ class Basis(msgspec.Struct, array_like=True, frozen=True):
     surveyed: list[NodeId]
     """The nodes that have logged the nonce."""
 
-    def continues(self, earlier: "Basis") -> bool:
+    def continues(self, earlier: Basis) -> bool:
         """Return whether equal hashes mean equal records in both, barring a revert."""
         rest = msgspec.structs.replace(
             earlier,

@@ -1,9 +1,8 @@
 """Run a function in the pool's process, which has the terminal that a worker lacks."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
-Result = TypeVar("Result")
 Forward = Callable[[Callable[[], Any]], Any]
 
 _forward: Forward | None = None
@@ -15,7 +14,7 @@ def forward_calls(forward: Forward) -> None:
     _forward = forward
 
 
-def call_in_parent(function: Callable[[], Result]) -> Result:
+def call_in_parent[Result](function: Callable[[], Result]) -> Result:
     """Return the result of a picklable function. Outside a worker, just call it. Blocks.
 
     If it raises an error for a worker, the pool ends all workers and raises that error.

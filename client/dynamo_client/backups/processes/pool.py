@@ -24,7 +24,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import chain, islice, pairwise
 from subprocess import PIPE
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.toolkit.process.child import describe_exit, python_command
@@ -42,9 +42,6 @@ from dynamo_client.backups.processes.channel import (
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import run_concurrently
 
-Job = TypeVar("Job")
-Result = TypeVar("Result")
-Db = TypeVar("Db", bound=Database | None)
 Report = Callable[[int], None]
 """Takes the number of items completed since its last call."""
 
@@ -89,7 +86,7 @@ def split_partitions(partitions: int, processes: int) -> list[range]:
     return [range(first, end) for first, end in pairwise(bounds)]
 
 
-async def run_jobs(
+async def run_jobs[Db: Database | None, Job, Result](
     db: Db,
     function: Callable[[Db, Job, Report], Awaitable[Result]],
     jobs: Iterable[Job],
@@ -120,7 +117,7 @@ async def run_jobs(
     return [results[number] for number in sorted(results)]
 
 
-def run_offline(
+def run_offline[Job, Result](
     function: Callable[[Job], Result], jobs: Iterable[Job], processes: int
 ) -> list[Result]:
     """Like `run_jobs`, for a blocking function that needs no cluster. Blocks."""
@@ -130,7 +127,7 @@ def run_offline(
     return asyncio.run(run_jobs(None, call, jobs, processes, report=lambda _: None))
 
 
-async def _call_blocking(
+async def _call_blocking[Job, Result](
     function: Callable[[Job], Result], db: None, job: Job, report: Report
 ) -> Result:
     return function(job)

@@ -38,7 +38,7 @@ class SharedCredentials(Credentials):  # type: ignore[misc]
         """The keys that signed this thread's latest request, or None."""
         return getattr(self._thread, "keys", None)
 
-    def load_credentials(self) -> "SharedCredentials":
+    def load_credentials(self) -> SharedCredentials:
         return self
 
     def get_frozen_credentials(self) -> Any:

@@ -71,7 +71,7 @@ class Catalog:
             if f"{id}/{MANIFEST}" in files:
                 self._load(id, (known or {}).get(id))
 
-    def reload(self) -> "Catalog":
+    def reload(self) -> Catalog:
         """Return the location's present content."""
         return Catalog(self.location, self.backups)
 

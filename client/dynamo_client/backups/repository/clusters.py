@@ -381,7 +381,7 @@ class Clusters:
                 self._origins[id] = origin if is_complete else None
             except LocationOutage:
                 raise
-            except (LocationError, ValueError, msgspec.DecodeError):
+            except LocationError, ValueError, msgspec.DecodeError:
                 self._origins[id] = None
         return self._origins.get(id)
 

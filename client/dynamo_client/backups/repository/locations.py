@@ -151,7 +151,7 @@ class DirectoryLocation:
             for name in os.listdir(backup):
                 with suppress(FileNotFoundError):
                     files[f"{backup.name}/{name}"] = _describe_file(backup / name)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return {}
         except OSError:  # Reading the manifest then reports the cause, for this backup alone.
             return {f"{backup.name}/{MANIFEST}": StoredFile(0)}

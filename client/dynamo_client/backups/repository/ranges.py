@@ -124,7 +124,7 @@ class RangeBackup:
 
     async def _compare(
         self, differences: Mapping[int, Difference]
-    ) -> AsyncGenerator[tuple[range, Changes | None], None]:
+    ) -> AsyncGenerator[tuple[range, Changes | None]]:
         """Yield each differing partition with its changes, or None if it must be read whole."""
         # A rebuilding node may have the parent's version of an item that is gone.
         rebuilding = frozenset[int]().union(*self._job.merger.rebuilding.values())

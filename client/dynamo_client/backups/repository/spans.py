@@ -138,7 +138,7 @@ def read_summary(location: Location, id: str) -> Summary:
     try:
         fields = check_fields(parse_json(location.read(file)), file, FORMAT)
         return msgspec.convert(fields, Summary)
-    except (AttributeError, CorruptData, KeyError, TypeError, ValueError, msgspec.MsgspecError):
+    except AttributeError, CorruptData, KeyError, TypeError, ValueError, msgspec.MsgspecError:
         raise DamagedLog(f"{file} in {location.name} is damaged; use another copy") from None
 
 

@@ -75,7 +75,7 @@ class ItemDecoder:
                 settled.append(Record(key, sort_key, decode_image(envelope.image)))
         return settled
 
-    def absorb(self, other: "ItemDecoder") -> None:
+    def absorb(self, other: ItemDecoder) -> None:
         """Add the marks and intents of other partitions."""
         self._marks.write(other._marks.getvalue())
         self._claimed += other._claimed

@@ -91,12 +91,12 @@ class ExpiryCount:
                     counts[table["name"]] += has_expired_value(values, self._now_ms)
                 elif id == catalog and (payload := read_register(record).payload):
                     self._note_table(name_catalog_entry(key), unpack(payload, Definition))
-            except (CannotDecode, CorruptData):  # It is restored as it is.
+            except CannotDecode, CorruptData:  # It is restored as it is.
                 pass
             yield key, record
         self._counts = counts
 
-    def absorb(self, other: "ExpiryCount") -> None:
+    def absorb(self, other: ExpiryCount) -> None:
         """Add the count of other partitions."""
         self._counts += other._counts
         self._fields |= other._fields

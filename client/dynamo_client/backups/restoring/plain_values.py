@@ -106,7 +106,7 @@ async def _insert_in_batches(db: Database, name: str, rows: list[Row], now_ms: i
         ]
         try:
             results = await db.table(name, RAW).batch_put(writes, timeout_ms=TRANSFER_TIMEOUT_MS)
-        except (InvalidRequest, Unavailable):  # Single writes retry, or name the bad row.
+        except InvalidRequest, Unavailable:  # Single writes retry, or name the bad row.
             rest.extend(batch)
         else:
             rest.extend(

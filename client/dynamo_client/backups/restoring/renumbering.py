@@ -83,7 +83,7 @@ class Renumbering:
         )
         return stored_key, replace_register(record, register)
 
-    def absorb(self, other: "Renumbering") -> None:
+    def absorb(self, other: Renumbering) -> None:
         """Add what a pass over other partitions has seen."""
         self._shards |= other._shards
         self._shards_with_head |= other._shards_with_head

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.model.restores import Restore
 from dynamo.transactions.schema import TableInfo
@@ -15,8 +15,6 @@ from dynamo_client.backups.restoring.loader import Target, write_items
 from dynamo_client.backups.restoring.plain_values import SavedValues, copy_values
 from dynamo_client.backups.sources import ShareJob, Source
 from dynamo_client.database import Database
-
-T = TypeVar("T")
 
 
 async def copy_plain_table(
@@ -70,13 +68,13 @@ async def copy_items(db: Database, info: TableInfo, batches: Batches, report: Re
     return expired
 
 
-async def _run(target: Target, source: Source, job: ShareJob[T], report: Report) -> list[T]:
+async def _run[T](target: Target, source: Source, job: ShareJob[T], report: Report) -> list[T]:
     if source.processes > 1:
         job = partial(_run_as_restorer, job, target.restore, target.db.ring().epoch)
     return await source.run(target.db, job, report)
 
 
-async def _run_as_restorer(
+async def _run_as_restorer[T](
     job: ShareJob[T],
     restore: Restore | None,
     epoch: int,

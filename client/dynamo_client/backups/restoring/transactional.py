@@ -53,7 +53,7 @@ def check_protocol(source: Source, active: int) -> None:
         try:
             definition = unpack(read_register(record).payload or b"", Definition)
             needed = find_needed_protocol(definition.describe(name).spec)
-        except (CannotDecode, CorruptData):  # a removed entry, or a user's own table of that name
+        except CannotDecode, CorruptData:  # a removed entry, or a user's own table of that name
             continue
         if needed > active and definition.state != "deleted":
             raise InvalidRequest(

@@ -6,15 +6,12 @@ A view ends with its process or connection. Pinning only that node again would m
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from dynamo.errors import Failure, Unavailable
 from dynamo.model.types import NodeId
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client.database import Database
-
-T = TypeVar("T")
 
 ATTEMPTS = 3
 RETURN_WAIT_S = 120.0
@@ -30,7 +27,7 @@ class ViewsLost(Unavailable):
         self.nodes = nodes
 
 
-async def repeat_after_restarts(db: Database, attempt: Callable[[], Awaitable[T]]) -> T:
+async def repeat_after_restarts[T](db: Database, attempt: Callable[[], Awaitable[T]]) -> T:
     """Call `attempt` again after ViewsLost. A failed attempt must leave nothing behind."""
     for _ in range(ATTEMPTS - 1):
         try:

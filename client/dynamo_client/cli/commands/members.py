@@ -348,7 +348,7 @@ def _parse_address(address: str) -> tuple[str, int]:
     """Require an explicit port, because the cluster stores this address."""
     try:
         (seed,) = parse_seeds(address)
-    except (InvalidRequest, ValueError):
+    except InvalidRequest, ValueError:
         seed = None
     if seed is None or not address.rstrip().endswith(f":{seed.port}"):
         message = f"{address!r} is not HOST:PORT, such as 10.0.0.4:7400"

@@ -87,7 +87,7 @@ class StrongClient:
         cluster: Cluster,
         number: int,
         histories: list[ItemHistory],
-        counts: "Counter[str]",
+        counts: Counter[str],
         duplicates: float = 0.0,
         batches: float = 0.0,
     ) -> None:

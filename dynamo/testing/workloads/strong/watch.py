@@ -35,7 +35,7 @@ class StrongWatcher:
     """One consumer, across its restarts."""
 
     def __init__(
-        self, cluster: Cluster, number: int, histories: list[ItemHistory], counts: "Counter[str]"
+        self, cluster: Cluster, number: int, histories: list[ItemHistory], counts: Counter[str]
     ) -> None:
         self.name, self._cluster, self._counts = f"f{number}", cluster, counts
         self._world = cluster.world

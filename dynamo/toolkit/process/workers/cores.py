@@ -58,6 +58,6 @@ def _read_limits(*files: Path) -> list[int]:
     """Return the numbers in the files, or none if there is no limit, which reads `max` or -1."""
     try:
         numbers = [int(word) for file in files for word in file.read_text().split()]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return numbers if all(number > 0 for number in numbers) else []

@@ -73,7 +73,7 @@ class SharedBuckets:
         while True:
             try:
                 fcntl.lockf(self.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 if time.monotonic() >= deadline_s:
                     return False
                 os.sched_yield()  # a running holder needs microseconds, and `lockf` has no timeout

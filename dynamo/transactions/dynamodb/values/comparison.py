@@ -15,7 +15,7 @@ def values_equal(left: Value, right: Value) -> bool:
     if kind == "M":
         return items_equal(content, other)
     if kind == "L":
-        return len(content) == len(other) and all(map(values_equal, content, other))
+        return len(content) == len(other) and all(map(values_equal, content, other, strict=False))
     return bool(content == other)
 
 

@@ -1,7 +1,7 @@
 """Validate decoded JSON as attribute values, and normalize it."""
 
 from binascii import a2b_base64, b2a_base64
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.transactions.dynamodb.errors import (
     DynamoDBError,
@@ -30,7 +30,6 @@ _ITEM_TOO_LARGE = "Item size has exceeded the maximum allowed size"
 _VALUE_TOO_LARGE = "A value has exceeded the maximum allowed size of 2 MB"
 _SET_STEP = 1024
 """Members of a set that are normalized between two checks of the size."""
-_T = TypeVar("_T")
 _JSON_TYPES = {str: "string", bool: "boolean", list: "array", dict: "object"}
 _EMPTY_SET = {
     "SS": "An string set  may not be empty",
@@ -80,7 +79,7 @@ def measure_normal_item(raw: Any, size_max: int) -> int:
                     return -1
                 left = budget.left
         left -= len("".join(texts).encode())
-    except (DynamoDBError, TypeError, UnicodeEncodeError):
+    except DynamoDBError, TypeError, UnicodeEncodeError:
         return -1
     return size_max - left if left >= 0 else -1
 
@@ -128,7 +127,7 @@ def _normalize(raw: object, depth: int, budget: SizeBudget) -> Value:
     return raw
 
 
-def expect_type(raw: object, expected: type[_T]) -> _T:
+def expect_type[T](raw: object, expected: type[T]) -> T:
     """Return `raw` if it has the expected JSON type; otherwise raise SerializationException."""
     if not isinstance(raw, expected):
         found = "null" if raw is None else _JSON_TYPES.get(type(raw), "number")

@@ -73,7 +73,7 @@ def connect_to(path: Path) -> socket.socket | None:
                 raise OSError(f"{directory} now belongs to another user")
             with _find_address(path) as address:
                 connected.connect(address)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         except BlockingIOError:
             raise OSError(

@@ -26,7 +26,7 @@ class QueueCounter:
             try:
                 _, queued_ns, slices = os.pread(file, 128, 0).split()
                 total_ns += int(queued_ns)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return None
             if slices == b"0":
                 return None

@@ -43,7 +43,7 @@ class TokenVerifier:
         """Return the claims, or None if the token is malformed, forged or expired."""
         try:
             claims = jwt.decode(token, self._key, algorithms=[_ALGORITHM]).claims
-        except (JoseError, ValueError, TypeError):
+        except JoseError, ValueError, TypeError:
             return None
         if claims["iss"] != _ISSUER or claims["exp"] * 1000 <= now_ms:
             return None
@@ -54,6 +54,6 @@ def read_unverified_user_id(token: str) -> str:
     """Return the user that a token names, or "". The token may be forged or expired."""
     try:
         user_id = str(json.loads(jws.extract_compact(token.encode()).payload)["sub"])
-    except (JoseError, ValueError, TypeError, KeyError, RecursionError):
+    except JoseError, ValueError, TypeError, KeyError, RecursionError:
         return ""
     return user_id if user_id.isascii() else ""

@@ -20,7 +20,7 @@ def decrypt(key: bytes, name: str, data: bytes) -> bytes:
     """Decrypt the result of `encrypt`. Raises UnreadableValue."""
     try:
         return AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], name.encode())
-    except (InvalidTag, TypeError, ValueError):
+    except InvalidTag, TypeError, ValueError:
         raise UnreadableValue(
             f"the value of {name!r} was altered or has another key; check the vault's --key-file"
         ) from None

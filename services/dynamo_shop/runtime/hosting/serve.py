@@ -70,7 +70,7 @@ async def run_services(options: ServeOptions) -> None:
                 await asyncio.wait([stop], timeout=PROBE_INTERVAL_S)
 
 
-async def _serve_until_restore(options: ServeOptions, stop: "asyncio.Future[None]") -> int:
+async def _serve_until_restore(options: ServeOptions, stop: asyncio.Future[None]) -> int:
     """Serve until a signal, or until the store is restored from a backup. Return the port."""
     log = structlog.get_logger()
     async with AsyncExitStack() as stack:

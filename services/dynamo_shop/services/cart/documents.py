@@ -68,12 +68,12 @@ class CartDraft(NamedTuple):
     may_be_incomplete: bool = False
     """Whether fewer than R owners were read."""
 
-    def after(self, change: Callable[[Cart], Cart]) -> "CartDraft":
+    def after(self, change: Callable[[Cart], Cart]) -> CartDraft:
         """Apply `change`, which returns the same object if the cart already contains it."""
         cart = change(self.cart)
         return self._replace(cart=cart, is_retry=self.is_retry or cart is self.cart)
 
-    def including(self, other: Cart) -> "CartDraft":
+    def including(self, other: Cart) -> CartDraft:
         """Add what another read has observed."""
         if other == EMPTY:
             return self

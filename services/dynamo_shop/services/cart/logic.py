@@ -45,11 +45,11 @@ class LineEdit(NamedTuple):
     stamp_ms: int
     """The writer's wall clock; orders concurrent sets, and limits a merge of carts."""
 
-    def merge(self, other: "LineEdit") -> "LineEdit":
+    def merge(self, other: LineEdit) -> LineEdit:
         """Pick deterministically between copies of a request that reached two processes."""
         return max(self, other)
 
-    def is_same_request(self, other: "LineEdit") -> bool:
+    def is_same_request(self, other: LineEdit) -> bool:
         """Compare, ignoring the timestamp."""
         return self[:3] == other[:3]
 
@@ -65,29 +65,29 @@ class Cart(NamedTuple):
     edits: Mapping[str, LineEdit]
     removed: Mapping[str, int]
 
-    def merge(self, other: "Cart") -> "Cart":
+    def merge(self, other: Cart) -> Cart:
         return merge_parts((self, other))
 
-    def delta_since(self, seen: "Cart") -> "Cart":
+    def delta_since(self, seen: Cart) -> Cart:
         """Return the delta that, merged with `seen`, yields this cart."""
         return Cart(
             {id: edit for id, edit in self.edits.items() if edit != seen.edits.get(id)},
             {id: when for id, when in self.removed.items() if when > seen.removed.get(id, -1)},
         )
 
-    def without(self, ids: Iterable[str], now_ms: int) -> "Cart":
+    def without(self, ids: Iterable[str], now_ms: int) -> Cart:
         """Replace these requests with tombstones."""
         removed = {**self.removed, **dict.fromkeys(ids, now_ms)}
         return Cart({id: edit for id, edit in self.edits.items() if id not in removed}, removed)
 
-    def until(self, time_ms: int) -> "Cart":
+    def until(self, time_ms: int) -> Cart:
         """Leave out the edits and tombstones from after this time."""
         return Cart(
             {id: edit for id, edit in self.edits.items() if edit.stamp_ms <= time_ms},
             {id: when for id, when in self.removed.items() if when <= time_ms},
         )
 
-    def with_edit(self, id: str, edit: LineEdit) -> "Cart":
+    def with_edit(self, id: str, edit: LineEdit) -> Cart:
         return self._replace(edits={**self.edits, id: edit})
 
     def edit_ids(self, product_id: str) -> list[str]:

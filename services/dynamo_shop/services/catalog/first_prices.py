@@ -22,7 +22,7 @@ def has_first_price(value: Any) -> bool:
     """Return whether a stored product's price is as old as its id, without decoding it."""
     try:
         return bool(value[1 + BASE_FIELDS][_PRICE] == value[1 + BASE_FIELDS][0])
-    except (TypeError, LookupError):
+    except TypeError, LookupError:
         return False
 
 

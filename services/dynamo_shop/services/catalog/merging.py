@@ -33,14 +33,12 @@ class StampedProduct(NamedTuple):
     product: Product
     stamps: tuple[int, ...]
 
-    def merge(self, other: "StampedProduct") -> "StampedProduct":
+    def merge(self, other: StampedProduct) -> StampedProduct:
         ours, theirs = (zip(each.stamps, each.product, strict=True) for each in (self, other))
-        stamps, contents = zip(*map(max, ours, theirs), strict=True)
+        stamps, contents = zip(*map(max, ours, theirs, strict=False), strict=True)
         return StampedProduct(Product(*contents), stamps)
 
-    def apply_change(
-        self, update: Product, fields: Collection[str], now_ms: int
-    ) -> "StampedProduct":
+    def apply_change(self, update: Product, fields: Collection[str], now_ms: int) -> StampedProduct:
         """Copy `fields` from `update` with a new stamp."""
         stamp = max(now_ms, max(self.stamps) + 1)
         if _PRICES.intersection(fields):
@@ -49,7 +47,7 @@ class StampedProduct(NamedTuple):
             StampedProduct(update, tuple(stamp if name in fields else -1 for name in FIELDS))
         )
 
-    def replace(self, update: Product, now_ms: int) -> "StampedProduct":
+    def replace(self, update: Product, now_ms: int) -> StampedProduct:
         """Replace the product, stamping only the fields that differ (all, if it is new)."""
         if self is NOTHING:
             return StampedProduct(update, (max(now_ms, 1),) * len(FIELDS))
@@ -57,7 +55,7 @@ class StampedProduct(NamedTuple):
         differing = [name for name, old, new in pairs if old != new]
         return self.apply_change(update, differing if self.product.name else FIELDS, now_ms)
 
-    def put(self, update: Product, fields: Collection[str], now_ms: int) -> "StampedProduct":
+    def put(self, update: Product, fields: Collection[str], now_ms: int) -> StampedProduct:
         """Apply and validate a PutProduct request. Empty `fields` means the whole product."""
         if fields and (not self.product.name or self.product.is_removed):
             raise NotFound(f"there is no product {update.product_id!r}")
@@ -67,7 +65,7 @@ class StampedProduct(NamedTuple):
         check_product(after.product)
         return after
 
-    def remove(self, now_ms: int) -> "StampedProduct":
+    def remove(self, now_ms: int) -> StampedProduct:
         """Soft-delete the product; carts that hold it can still display it."""
         return self.apply_change(self.product._replace(is_removed=True), ["is_removed"], now_ms)
 

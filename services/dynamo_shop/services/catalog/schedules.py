@@ -38,7 +38,7 @@ class PriceSchedule(NamedTuple):
     changes: tuple[tuple[int, Money], ...]
     """The time in Unix ms and the new price, earliest first."""
 
-    def cover(self, price: Money) -> "PriceSchedule":
+    def cover(self, price: Money) -> PriceSchedule:
         """Return a schedule that also applies to `price`, by listing it as a past change."""
         if price in (NO_PRICE, self.first_price, *dict(self.changes).values()):
             return self

@@ -362,7 +362,7 @@ class Orchestrator:
         self._start(run, run.saga.handle(event, self._wall_ms()))
         return True
 
-    def _start(self, run: "_Run", effects: list[Effect]) -> None:
+    def _start(self, run: _Run, effects: list[Effect]) -> None:
         order_id = run.record.purchase.order.order_id
         self._running[order_id] = run
         run.task = asyncio.get_running_loop().create_task(self._run_saga(run, effects))
@@ -371,7 +371,7 @@ class Orchestrator:
     def _on_done(self, order_id: str) -> None:
         self._running.pop(order_id).settled.set()
 
-    async def _run_saga(self, run: "_Run", effects: list[Effect]) -> None:
+    async def _run_saga(self, run: _Run, effects: list[Effect]) -> None:
         """Run until the saga ends or must wait. After a failure its timer resumes it."""
         purchase = run.record.purchase
         order_id = purchase.order.order_id
@@ -388,7 +388,7 @@ class Orchestrator:
         except (DynamoError, ShopError) as error:
             structlog.get_logger().warning("purchase suspended", order=order_id, why=str(error))
 
-    async def _execute(self, run: "_Run", effects: list[Effect]) -> SagaEvent | None:
+    async def _execute(self, run: _Run, effects: list[Effect]) -> SagaEvent | None:
         """Execute the effects; return the participant's response, if one was called."""
         event = None
         for effect in effects:
@@ -410,13 +410,13 @@ class Orchestrator:
                         event = await call
         return event
 
-    async def _save(self, run: "_Run", log: SagaLog) -> None:
+    async def _save(self, run: _Run, log: SagaLog) -> None:
         purchase = run.record.purchase._replace(log=log, lease=self._lease(run.epoch))
         version = await self._records.save(purchase, run.record.version, STEP_TIMEOUT_MS)
         run.record = SagaRecord(purchase, version)
         run.show_progress()
 
-    async def _back_off(self, run: "_Run") -> SagaEvent | None:
+    async def _back_off(self, run: _Run) -> SagaEvent | None:
         """Sleep through a short backoff and return TimePassed; return None for a long one."""
         due_ms = run.saga.deadline()
         if due_ms is None or due_ms - self._wall_ms() > INLINE_BACKOFF_MS:

@@ -292,7 +292,7 @@ class QuoteBuilder:
             if shortages and user_id:
                 for order in await self._list_replaced(user_id, limit):
                     shortages -= count_units(lines_of(order))
-        except (ShopError, DynamoError):
+        except ShopError, DynamoError:
             return []
         return list(shortages)
 

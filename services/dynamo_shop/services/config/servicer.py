@@ -145,7 +145,9 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
         return message
 
 
-def _decode(kind: type[Versioned], item: StrongItem | DynamoError) -> Versioned:
+def _decode[Versioned: (CurrencySettings, config_pb2.ShopProfile)](
+    kind: type[Versioned], item: StrongItem | DynamoError
+) -> Versioned:
     if isinstance(item, DynamoError):
         raise item
     message = decode_message(kind, item.get())

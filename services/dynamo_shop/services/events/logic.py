@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
@@ -26,8 +26,6 @@ PATTERNS_MAX = 20
 
 _FORMAT = 1
 _NAME = r"[a-z0-9_-]{1,30}"
-
-M = TypeVar("M", bound=Message)
 
 
 def check_name(field: str, name: str) -> None:
@@ -96,7 +94,7 @@ def as_value(message: Message, *more: Any) -> list[Any]:
     return [_FORMAT, message.SerializeToString(), *more]
 
 
-def from_value(kind: type[M], value: Any) -> M:
+def from_value[M: Message](kind: type[M], value: Any) -> M:
     try:
         if value[0] == _FORMAT:
             return kind.FromString(value[1])

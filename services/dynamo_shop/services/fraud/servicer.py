@@ -215,12 +215,12 @@ class FraudService(fraud_pb2_grpc.FraudServiceServicer):
         failed = []
         try:
             rules = await self._rules.get(deadline.left_ms() / 3)
-        except (DynamoError, UnreadableValue):
+        except DynamoError, UnreadableValue:
             rules = parse_rules(load_default_rules())
             failed.append("rules")
         try:
             models = await self._models.get(deadline.left_ms() / 3)
-        except (DynamoError, UnreadableValue):
+        except DynamoError, UnreadableValue:
             models = ScoringModels()
             failed.append("model")
         return rules, models, failed

@@ -132,6 +132,6 @@ class CheckoutAdapter:
         )
         try:
             sent = await call_peer(self._shipping.CreateShipment, parcel, deadline.left_ms())
-        except (PeerFailed, Indeterminate):
+        except PeerFailed, Indeterminate:
             return ""  # the order stands; the saga will ship it
         return sent.tracking_id

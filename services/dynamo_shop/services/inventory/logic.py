@@ -113,7 +113,7 @@ class Stock(NamedTuple):
     def is_scarce(self, quantity: int, channel: str = "") -> bool:
         return self.available(channel) < SCARCITY_FACTOR * quantity
 
-    def with_hold(self, reservation_id: str, hold: Hold) -> "Stock":
+    def with_hold(self, reservation_id: str, hold: Hold) -> Stock:
         """Add a hold idempotently. Raises OutOfStock or Busy."""
         if reservation_id in self.holds:
             return self
@@ -123,7 +123,7 @@ class Stock(NamedTuple):
             raise OutOfStock
         return self._replace(holds={**self.holds, reservation_id: hold})
 
-    def with_extension(self, reservation_id: str, expires_ms: int) -> "Stock":
+    def with_extension(self, reservation_id: str, expires_ms: int) -> Stock:
         """Postpone a hold's expiry, if the hold still exists."""
         hold = self.holds.get(reservation_id)
         if hold is None or hold.expires_ms >= expires_ms:
@@ -131,7 +131,7 @@ class Stock(NamedTuple):
         hold = hold._replace(expires_ms=expires_ms)
         return self._replace(holds={**self.holds, reservation_id: hold})
 
-    def without_hold(self, reservation_id: str, is_sold: bool) -> "Stock":
+    def without_hold(self, reservation_id: str, is_sold: bool) -> Stock:
         """Remove a hold; if `is_sold`, count its units as shipped."""
         hold = self.holds.get(reservation_id)
         if hold is None:
@@ -152,7 +152,7 @@ class Stock(NamedTuple):
             sales=sales,
         )
 
-    def with_allocation(self, reservation_id: str, taken: Mapping[str, int]) -> "Stock":
+    def with_allocation(self, reservation_id: str, taken: Mapping[str, int]) -> Stock:
         """Take an unallocated sale's units out of their warehouses."""
         sale = self.sales[reservation_id]
         assert not sale.taken, "a sale is allocated once"
@@ -161,13 +161,13 @@ class Stock(NamedTuple):
         sales = {**self.sales, reservation_id: sale._replace(taken=taken)}
         return self._replace(remote=remote, sales=sales)
 
-    def without_sale(self, reservation_id: str) -> "Stock":
+    def without_sale(self, reservation_id: str) -> Stock:
         sales = {id: sale for id, sale in self.sales.items() if id != reservation_id}
         return self._replace(sales=sales)
 
     def apply_change(
         self, difference: int, request_id: str, now_ms: int, shares: Mapping[str, int] | None = None
-    ) -> "Stock":
+    ) -> Stock:
         """Adjust `on_hand` once per request id, never below the held units.
 
         `shares` divides the difference among warehouses; the default is the default warehouse.
@@ -188,7 +188,7 @@ class Stock(NamedTuple):
 
     def transfer(
         self, source: str, target: str, quantity: int, request_id: str, now_ms: int
-    ) -> "Stock":
+    ) -> Stock:
         """Move units between warehouses once per request id."""
         if request_id in self.changes:
             return self
@@ -199,7 +199,7 @@ class Stock(NamedTuple):
         remote = self._shift({source: -quantity, target: quantity})
         return self._with_request(request_id, now_ms)._replace(remote=remote)
 
-    def with_quota(self, channel: str, units: int | None, request_id: str, now_ms: int) -> "Stock":
+    def with_quota(self, channel: str, units: int | None, request_id: str, now_ms: int) -> Stock:
         """Set or remove a channel's quota once per request id."""
         if request_id in self.changes:
             return self
@@ -215,7 +215,7 @@ class Stock(NamedTuple):
             raise FailedPrecondition("HELD", f"{message}; choose another number")
         return changed
 
-    def _with_request(self, request_id: str, now_ms: int) -> "Stock":
+    def _with_request(self, request_id: str, now_ms: int) -> Stock:
         changes = {id: at for id, at in self.changes.items() if at > now_ms - DEDUP_WINDOW_MS}
         if len(changes) >= CHANGES_MAX:
             raise LimitExceeded(
@@ -270,7 +270,7 @@ class Reservation(NamedTuple):
         """Whether the reservation is in a final state."""
         return self.state not in (ReservationState.HOLDING, ReservationState.HELD)
 
-    def require_valid(self, reservation_id: str) -> "Reservation":
+    def require_valid(self, reservation_id: str) -> Reservation:
         """Return self, or raise FailedPrecondition if it was refused or released."""
         if self.state is ReservationState.REFUSED:
             raise FailedPrecondition("OUT_OF_STOCK", f"not enough stock of {self.short!r}")

@@ -57,7 +57,7 @@ class Invoices:
         """Like `issue_if_shipped`, but a failure is left to the order's timer."""
         try:
             return await self.issue_if_shipped(order, Deadline(deadline.left_ms() / 2))
-        except (ShopError, DynamoError):
+        except ShopError, DynamoError:
             await self._records.schedule_recovery(order.order_id, deadline)
             return order
 

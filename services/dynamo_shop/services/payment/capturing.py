@@ -51,6 +51,6 @@ class Capturer:
             payment = await self._payments.execute(
                 share.payment_id, command, deadline, will_retry=True
             )
-        except (FailedPrecondition, NotFound):
+        except FailedPrecondition, NotFound:
             return False
         return payment.captured == from_message("amount", share.amount)

@@ -196,7 +196,7 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
 
     async def _choose_method(
         self, visitor_id: str, deadline: Deadline
-    ) -> "recommendation_pb2.RecommendationMethod.ValueType":
+    ) -> recommendation_pb2.RecommendationMethod.ValueType:
         if not visitor_id or self._peers.missing("experiment"):
             return BLEND
         request = experiment_pb2.ExposeRequest(

@@ -39,11 +39,11 @@ class Review(NamedTuple):
     def is_withdrawn(self) -> bool:
         return not self.stars
 
-    def withdraw(self) -> "Review":
+    def withdraw(self) -> Review:
         """Return what remains of a hidden review after its author deletes it."""
         return Review(self.product_id, self.user_id, 0, "", "", "", hidden=True)
 
-    def revise(self, stored: "Review | None") -> "Review":
+    def revise(self, stored: Review | None) -> Review:
         """Return what replaces `stored`. An edit undoes neither moderation nor verification."""
         if stored is None:
             return self
@@ -134,7 +134,7 @@ def parse_review(proto: review_pb2.Review) -> Review:
 
 
 def build_rating(product_id: str, histogram: Sequence[int]) -> review_pb2.Rating:
-    count, stars = sum(histogram), sum(map(mul, STARS, histogram))
+    count, stars = sum(histogram), sum(map(mul, STARS, histogram, strict=False))
     return review_pb2.Rating(
         product_id=product_id,
         count=count,

@@ -92,7 +92,7 @@ class IndexReader:
         self,
         schema: tantivy.Schema,
         searcher: tantivy.Searcher,
-        same_products: "IndexReader | None" = None,
+        same_products: IndexReader | None = None,
     ) -> None:
         """`same_products` is an earlier commit that differs only in what is sold out."""
         self._schema, self._searcher = schema, searcher

@@ -62,7 +62,7 @@ class RecentCount(NamedTuple):
     def count_at(self, now_ms: int) -> float:
         return float(self.amount * 0.5 ** (max(now_ms - self.at_ms, 0) / HALF_LIFE_MS))
 
-    def add(self, other: "RecentCount") -> "RecentCount":
+    def add(self, other: RecentCount) -> RecentCount:
         """`other` may be negative; the sum is not."""
         at_ms = max(self.at_ms, other.at_ms)
         return RecentCount(max(self.count_at(at_ms) + other.count_at(at_ms), 0.0), at_ms)
@@ -101,7 +101,7 @@ class Ranking(NamedTuple):
     is_degraded: bool
     is_complete: bool
 
-    def append(self, window: "Ranking") -> "Ranking":
+    def append(self, window: Ranking) -> Ranking:
         pairs = zip(self.columns, window.columns, strict=True)
         return self._replace(
             keys=array("q", self.keys) + array("q", window.keys),
@@ -175,8 +175,10 @@ def _measure(candidates: Candidates, signals: Signals) -> list[list[float]]:
     return [
         [each / (each + SALES_MIDPOINT) for each in orders],
         [0.0 if key in signals.sold_out else 1.0 for key in keys],
-        list(map(history.measure_affinity, *kinds)) if any(history) else [0.0] * len(keys),
-        list(map(_measure_conversion, orders, views)),
+        list(map(history.measure_affinity, *kinds, strict=False))
+        if any(history)
+        else [0.0] * len(keys),
+        list(map(_measure_conversion, orders, views, strict=False)),
     ]
 
 

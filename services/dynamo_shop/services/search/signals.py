@@ -142,7 +142,9 @@ class SignalStore:
             case b"stock", values:
                 self.sold_out.put(key, any(is_sold_out for _, is_sold_out in values))
             case b"", [dict(learned)] if entry.key == WEIGHTS_KEY.encode():
-                self._learned_weights = Factors(*map(learned.get, Factors._fields, WEIGHTS))
+                self._learned_weights = Factors(
+                    *map(learned.get, Factors._fields, WEIGHTS, strict=False)
+                )
 
     async def consume_orders(self) -> None:
         kinds = ("order.confirmed", "order.cancelled")

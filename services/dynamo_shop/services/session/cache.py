@@ -5,7 +5,6 @@ were acknowledged MAX_AGE_S ago. Copies are merged, so a late read cannot undo a
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from dynamo_shop.store.coalescer import WriteCoalescer
 from dynamo_shop.util.cache import Cache
@@ -17,10 +16,8 @@ CACHED_ITEMS_MAX = 10_000
 RETENTION_S = 60.0
 """How long an old copy is kept for merging."""
 
-State = TypeVar("State")
 
-
-class WriteThroughCache(Generic[State]):
+class WriteThroughCache[State]:
     def __init__(
         self, items: WriteCoalescer[State], merge: Callable[[State, State], State]
     ) -> None:

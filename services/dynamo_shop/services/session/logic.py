@@ -47,7 +47,7 @@ class Session(NamedTuple):
     generation: int = 0
     """The user's generation at creation; RevokeAll advances it."""
 
-    def merge(self, other: "Session") -> "Session":
+    def merge(self, other: Session) -> Session:
         return Session(
             max(self.user_id, other.user_id),
             min(self.created_ms, other.created_ms),

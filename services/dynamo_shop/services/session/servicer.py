@@ -162,7 +162,7 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
                 await self._table.put(key, value, item.context, w=1, timeout_ms=left_ms)
         except OutcomeUnknown:
             raise
-        except (Unavailable, NotFound):  # another replica may have the session
+        except Unavailable, NotFound:  # another replica may have the session
             raise failure from None
 
     async def _read(

@@ -60,7 +60,7 @@ def decode_link(token: str, purpose: Purpose, key: bytes, now_ms: int) -> Link:
     user_id, _, text = token.partition(".")
     try:
         plain = decrypt(key, f"{purpose} {user_id}", urlsafe_b64decode(f"{text}=="))
-    except (ValueError, UnreadableValue):
+    except ValueError, UnreadableValue:
         raise invalid_link() from None
     link = Link(user_id, *json.loads(plain))
     if now_ms >= link.expires_ms:

@@ -47,7 +47,7 @@ class Account(NamedTuple):
     def has_email(self, email_hash: bytes) -> bool:
         return self.email_hash == email_hash and not self.is_erased
 
-    def invalidate_links(self) -> "Account":
+    def invalidate_links(self) -> Account:
         return self._replace(link_epoch=self.link_epoch + 1)
 
 

@@ -74,7 +74,7 @@ class AccountMails:
         user_id = token.partition(".")[0]
         try:
             account = require_live(await self._accounts.find(user_id, deadline))
-        except (InvalidArgument, NotFound):
+        except InvalidArgument, NotFound:
             raise invalid_link() from None
         key = await self._accounts.fetch_key(user_id, deadline)
         link = decode_link(token, purpose, key, self._wall_ms())

@@ -88,7 +88,7 @@ def _score(forecasts: list[list[Forecast]], actual: Series) -> ForecastScore:
     predicted = [[units for each in folds for units in each.daily_units] for folds in forecasts]
     errors = np.array(predicted) - actual
     weeks, weekly_errors = (each.reshape(-1, WEEK).sum(axis=1) for each in (actual, errors))
-    sold, held = np.sum(list(map(simulate, forecasts, actual)), axis=0)
+    sold, held = np.sum(list(map(simulate, forecasts, actual, strict=False)), axis=0)
     return ForecastScore(
         daily_wape=abs(errors).sum() / actual.sum(),
         weekly_wape=abs(weekly_errors).sum() / actual.sum(),

@@ -43,7 +43,7 @@ class BatchSizer:
             items, stall, pauses_ms = items[len(part) :], Deadline(STALL_MS), draw_pauses_ms()
 
 
-async def call_once(method: Callable[..., Awaitable[T]], request: Any, service: str) -> T:
+async def call_once[T](method: Callable[..., Awaitable[T]], request: Any, service: str) -> T:
     """Raises PeerFailed, or InvalidArgument if the shop lacks the service or is too old."""
     try:
         return await call_peer(method, request, CALL_TIMEOUT_MS)

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, wraps
 from html.parser import HTMLParser
-from typing import TypeVar
 
 from dynamo.toolkit.inputs.numbers import parse_decimal, parse_integer, strip_cell
 from dynamo_shop.domain.ids import ID_CHARS_MAX
@@ -28,10 +27,8 @@ _CACHED_CELLS, _CACHED_CHARS = 4096, 200
 _PRICE = re.compile(r"([A-Za-z]{3}(?![A-Za-z]))?(.*?)([A-Za-z]{3})?", re.DOTALL)
 _MARKUP = re.compile(r"</[a-z][a-z0-9]*>|<(br|p|img|hr)\b[^<>]*>|&(#\d+|[a-z]+);", re.IGNORECASE)
 
-T = TypeVar("T")
 
-
-def _cache_short(parse: Callable[..., T]) -> Callable[..., T]:
+def _cache_short[T](parse: Callable[..., T]) -> Callable[..., T]:
     """Prices, counts and categories repeat throughout a file. Do not modify the results."""
     cached = lru_cache(_CACHED_CELLS)(parse)
 

@@ -106,7 +106,7 @@ class Row:
         unnamed = {} if "name" in self.cells else self.list_unnamed_options()
         return [*self.options.values(), *unnamed.values()]
 
-    def inherit(self, parent: "Row", names: Iterable[str]) -> None:
+    def inherit(self, parent: Row, names: Iterable[str]) -> None:
         """Fill these empty cells and the pictures. A variant is sold only if its parent is."""
         self.cells = {key: parent.cells[key] for key in names if key in parent.cells} | self.cells
         self.pictures = [*self.pictures, *parent.pictures]

@@ -8,7 +8,7 @@ import pickle
 import sqlite3
 import weakref
 from collections.abc import Iterator, MutableMapping
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 T = TypeVar("T")
 
@@ -21,7 +21,7 @@ def open_scratch(owner: object, schema: str) -> sqlite3.Connection:
     return database
 
 
-class Spool(Generic[T]):
+class Spool[T]:
     """A list that only grows."""
 
     def __init__(self) -> None:

@@ -87,14 +87,14 @@ class RowHistory(NamedTuple):
     def is_exported_name(self, name: str) -> bool:
         return _hash(name) == self._list_exported()["name"]
 
-    def add_update(self, update: Update, parts: Iterable[str]) -> "RowHistory":
+    def add_update(self, update: Update, parts: Iterable[str]) -> RowHistory:
         history, exported, new = self, self._list_exported(), _hash_parts(update)
         for part in parts:
             if new[part] != exported[part]:
                 history = history.add_edit(part, new[part])
         return history
 
-    def add_edit(self, part: str, value: object) -> "RowHistory":
+    def add_edit(self, part: str, value: object) -> RowHistory:
         edits = [*self.applied_edits, _hash(self.version, part, value)]
         return self._replace(applied_edits=edits[-EDITS_MAX:])
 

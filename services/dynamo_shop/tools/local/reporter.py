@@ -113,7 +113,7 @@ def format_warning(text: str) -> str | None:
     try:
         fields = json.loads(brace + rest)
         event, level = fields.pop("event"), fields.pop("level")
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return text or None
     if level in _QUIET:
         return None

@@ -50,7 +50,7 @@ def write_store_config(layout: ShopLayout) -> Path | None:
         try:
             saved = yaml.safe_load((layout.store / "cluster.yml").read_bytes())
             tables, partitions = dict(saved["tables"]), saved["cluster"]["partitions"]
-        except (OSError, yaml.YAMLError, LookupError, TypeError, ValueError):
+        except OSError, yaml.YAMLError, LookupError, TypeError, ValueError:
             return None  # `dynamo-node up` creates the file or reports its problem
         if tables.keys().isdisjoint(_list_tables(layout.secure).keys() - _SAMPLE_TABLES.keys()):
             return None

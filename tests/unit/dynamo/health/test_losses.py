@@ -45,7 +45,9 @@ def build_cluster(
     """The arguments have one entry for each node."""
     names = [NodeId(f"n{number + 1}") for number in range(len(addresses))]
     blank = [""] * len(names)
-    members = list(map(Member, names, hosts or names, zones or blank, [1.0] * len(names)))
+    members = list(
+        map(Member, names, hosts or names, zones or blank, [1.0] * len(names), strict=False)
+    )
     ring = plan(members, Q, max(table.n for table in tables)).ring
     status = NodeStatus("serving", protocol=Versions(protocol, 11))
     nodes = {

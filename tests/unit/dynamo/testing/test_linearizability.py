@@ -121,7 +121,9 @@ def test_bad_histories(name: str) -> None:
 def test_search_limit_raises_undecided() -> None:
     many = [put(0, 100, b"%d" % number, 30) for number in range(20)]
     with pytest.raises(Undecided):
-        is_linearizable([*many, *map(lost, range(20), [b"x"] * 20)], INITIAL_STATE, step, 1000)
+        is_linearizable(
+            [*many, *map(lost, range(20), [b"x"] * 20, strict=False)], INITIAL_STATE, step, 1000
+        )
 
 
 def any_order_explains(calls: list[RegisterCall]) -> bool:

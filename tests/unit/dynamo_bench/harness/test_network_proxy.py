@@ -27,7 +27,7 @@ class ProxiedServer:
         )
         self._writers: list[asyncio.StreamWriter] = []
 
-    async def __aenter__(self) -> "ProxiedServer":
+    async def __aenter__(self) -> ProxiedServer:
         self.server = Acceptor([await asyncio.start_server(self._accepted, HOST, 0)])
         self.port = self.server.port
         self.front = reserve_port()

@@ -93,7 +93,9 @@ def build_live(
     """Each letter describes one node. Links and disks take 1 ms, and node i is i ms away."""
     names = [NodeId(f"n{at + 1}") for at in range(len(zones))]
     homes = [f"{zone}{host}" for zone, host in zip(zones, hosts or names, strict=True)]
-    nodes = map(Member, names, homes, [zone.strip() for zone in zones], [1.0] * len(names))
+    nodes = map(
+        Member, names, homes, [zone.strip() for zone in zones], [1.0] * len(names), strict=False
+    )
     members = [worker for node in nodes for worker in split_node(node, workers)]
     ring = plan(members, 32, min(3, len(names))).ring
     stored = list(tables)

@@ -38,11 +38,11 @@ class Server:
         self.results: list[Result] = []
         self.order: list[int] = []
 
-    def send(self, *, is_retry=False, timeout_ms=TIMEOUT_MS) -> "asyncio.Future[object]":
+    def send(self, *, is_retry=False, timeout_ms=TIMEOUT_MS) -> asyncio.Future[object]:
         sent_ms, call = self.calls.now_ms(), Request(self, timeout_ms)
         self.calls.begin(call, sent_ms, is_retry=is_retry)
 
-        def record(done: "asyncio.Future[object]") -> None:
+        def record(done: asyncio.Future[object]) -> None:
             outcome = done.result().code.name if isinstance(done.result(), Failure) else "ok"
             self.results.append(Result(outcome, sent_ms, self.calls.now_ms() - sent_ms))
 

@@ -198,7 +198,7 @@ def test_the_rest_is_sent_while_another_thread_imports_greenlet(
     assert db.strong("ledger").get("importing").found
 
 
-def load(table: Any, key: str) -> Generator[None, None, None]:
+def load(table: Any, key: str) -> Generator[None]:
     with table.batch_writer() as writer:
         writer.put(key, 1)
         yield
@@ -206,7 +206,7 @@ def load(table: Any, key: str) -> Generator[None, None, None]:
 
 @pytest.mark.parametrize("client", [connect, Client])
 async def test_closing_a_generator_sends_the_rest(seeds: str, db: Any, client: Any) -> None:
-    async def load_async() -> AsyncGenerator[None, None]:
+    async def load_async() -> AsyncGenerator[None]:
         async with other.strong("ledger").batch_writer() as writer:
             await writer.put(client.__name__, 1, sort_key="async")
             yield

@@ -151,7 +151,7 @@ class Leases:
         self.stored: Any = None
         self.are_lost = False
 
-    def with_codec(self, codec: Any) -> "Leases":
+    def with_codec(self, codec: Any) -> Leases:
         return self
 
     async def update(self, key: str, fn: Any, *, sort_key: str, timeout_ms: float) -> Any:
@@ -166,7 +166,7 @@ class IdleStream:
 
     cursor, left, ready = b"here", 0, False
 
-    def only(self, key_filter: Any) -> "IdleStream":
+    def only(self, key_filter: Any) -> IdleStream:
         return self
 
     async def begin(self) -> None:
@@ -262,7 +262,7 @@ class Orders(IdleStream):
     cursor = property(lambda self: b"start" if self.page else b"end")
     ready = property(lambda self: bool(self.page))
 
-    def only(self, key_filter: Any) -> "Orders":
+    def only(self, key_filter: Any) -> Orders:
         return self if key_filter.index == key_filter.slices - 1 else Orders(b"end")
 
     async def more(self) -> None:

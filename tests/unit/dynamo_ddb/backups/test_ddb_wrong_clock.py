@@ -56,7 +56,7 @@ async def test_retention_counts_in_cluster_time(
 ) -> None:
     class WrongDatetime(datetime):
         @classmethod
-        def now(cls, tz: object = None) -> "WrongDatetime":
+        def now(cls, tz: object = None) -> WrongDatetime:
             return cls.fromtimestamp(time.time(), UTC)
 
     monkeypatch.setattr(retention, "datetime", WrongDatetime)

@@ -30,7 +30,7 @@ class Side:
         session: session_pb2.Session = await self.call("Get", request)
         return session.state
 
-    async def sync_from(self, other: "Side") -> None:
+    async def sync_from(self, other: Side) -> None:
         """Add the other side's generations as siblings."""
         for value in (await other.generations.get("ann")).values:
             await self.generations.put("ann", value)

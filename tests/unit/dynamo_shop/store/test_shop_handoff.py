@@ -28,7 +28,7 @@ class Cluster:
         self.stopped: set[str] = set()
         self.requests = 0
 
-    def ring(self) -> "Cluster":
+    def ring(self) -> Cluster:
         return self
 
     def target(self) -> None:

@@ -20,7 +20,7 @@ class StartingShop:
     def __init__(self, *steps: int | grpc.StatusCode) -> None:
         self._steps = list(steps)
 
-    def stub(self, name: str, kind: Any) -> "StartingShop":
+    def stub(self, name: str, kind: Any) -> StartingShop:
         return self
 
     def __getattr__(self, name: str) -> Any:

@@ -162,7 +162,7 @@ async def _repeat(call: EverydayCall, until_s: float) -> CallOutcomes:
         try:
             await asyncio.wait_for(call(random.choice(KEYS)), DEADLINE_S)
             failing_since_s = None
-        except (DynamoError, TimeoutError):
+        except DynamoError, TimeoutError:
             failed += 1
             failing_since_s = began_s
         longest_s = max(longest_s, clock() - began_s)

@@ -110,7 +110,7 @@ async def open_redis(stack: AsyncExitStack, directory: Path, hosts: Hosts) -> Fa
         while True:
             try:
                 return await call()
-            except (redis.RedisError, NotReplicated):
+            except redis.RedisError, NotReplicated:
                 await primary.connection_pool.disconnect(inuse_connections=False)
                 await asyncio.sleep(RETRY_PAUSE_S)
 

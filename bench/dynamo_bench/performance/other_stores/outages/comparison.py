@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each
@@ -26,8 +26,6 @@ from dynamo_bench.performance.other_stores.outages.stores import (
     Variant,
 )
 from dynamo_bench.performance.other_stores.servers.tuned import PORT_GROUPS
-
-T = TypeVar("T")
 
 HOSTS = node_names(5)
 OUTAGES = (1, 2, 3)
@@ -118,7 +116,7 @@ async def _count(variant: Variant, keys: Sequence[bytes]) -> Counts:
     return Counts(len(keys), right, len(values) - right, len(updated), len(written))
 
 
-async def _call_all(
+async def _call_all[T](
     variant: Variant, call: Callable[[bytes], Awaitable[T]], keys: Sequence[bytes]
 ) -> dict[bytes, T]:
     """Return the results of the calls that succeed within ATTEMPTS."""

@@ -57,7 +57,7 @@ class Callers:
             for _ in range(PROCESSES)
         ]
 
-    async def __aenter__(self) -> "Callers":
+    async def __aenter__(self) -> Callers:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -14,10 +14,10 @@ class Usage(NamedTuple):
     cpu_us: float = 0.0
     """0 in the simulator."""
 
-    def minus(self, other: "Usage") -> "Usage":
+    def minus(self, other: Usage) -> Usage:
         return Usage(*(mine - theirs for mine, theirs in zip(self, other, strict=True)))
 
-    def times(self, factor: float) -> "Usage":
+    def times(self, factor: float) -> Usage:
         return Usage(*(each * factor for each in self))
 
 

@@ -35,7 +35,7 @@ class Case(NamedTuple):
         return f"{self.store} {'pipelined' if self.depth else 'unary'} {self.operation}"
 
     @property
-    def reference(self) -> "Case":
+    def reference(self) -> Case:
         """etcd with as many operations in flight."""
         return Case("etcd", self.operation.removeprefix("keyed "), self.in_flight)
 

@@ -110,7 +110,7 @@ class LargeCluster:
             for node in self.nodes.by_name.values():
                 try:
                     self.peak_bytes = max(self.peak_bytes, read_anonymous_bytes(node.pid))
-                except (OSError, CannotMeasure):
+                except OSError, CannotMeasure:
                     continue  # The node is down.
             await asyncio.sleep(POLL_S)
 

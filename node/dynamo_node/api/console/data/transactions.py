@@ -151,5 +151,5 @@ def _format_cursor(after: requests.Row) -> str:
 def _parse_cursor(cursor: bytes) -> requests.Row | None:
     try:
         return unpack(urlsafe_b64decode(cursor), requests.Row) if cursor else None
-    except (ValueError, CannotDecode):
+    except ValueError, CannotDecode:
         raise InvalidRequest("the cursor is invalid; start again at the first page") from None

@@ -34,5 +34,5 @@ def format_utc(wall_ms: int, pattern: str = "%Y-%m-%d %H:%M:%S UTC") -> str:
     """Format a Unix time in ms, which may come from a stored record."""
     try:
         return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime(pattern)
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return f"{wall_ms} ms after 1970"

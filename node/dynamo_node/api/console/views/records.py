@@ -33,7 +33,7 @@ def name_item(model: TableModel, key: bytes, sort_key: bytes) -> tuple[bytes, by
         return key, sort_key
     try:
         texts = model.format_keys(key, sort_key)
-    except (DynamoError, ValueError, ArithmeticError, IndexError):  # not written by a gateway
+    except DynamoError, ValueError, ArithmeticError, IndexError:  # not written by a gateway
         return key, sort_key
     return texts[0].encode(), texts[1].encode()
 

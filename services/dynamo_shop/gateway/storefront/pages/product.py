@@ -133,7 +133,7 @@ async def _link_variants(view: View, product: catalog_pb2.Product) -> VariantLin
 
 
 async def _build_rows(view: View, product: catalog_pb2.Product, related: list[Any]) -> list[Row]:
-    rows = await asyncio.gather(*map(partial(fill_row, view), ROWS, related))
+    rows = await asyncio.gather(*map(partial(fill_row, view), ROWS, related, strict=False))
     others = [omit_groups(row, [product]) for row in rows]
     return list({row.title: row for row in others if row}.values())  # both may be the fallback
 

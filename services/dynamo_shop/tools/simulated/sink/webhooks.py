@@ -53,8 +53,8 @@ def _save(request: BaseHTTPRequestHandler, mailbox: Mailbox, key: bytes) -> HTTP
         mailbox.save(f"Message-ID: <{id}>\r\n\r\n".encode() + body + b"\r\n")
     except WebhookVerificationError:
         return HTTPStatus.UNAUTHORIZED
-    except (LimitExceeded, OSError):
+    except LimitExceeded, OSError:
         return HTTPStatus.INSUFFICIENT_STORAGE
-    except (ValueError, ShopError):
+    except ValueError, ShopError:
         return HTTPStatus.BAD_REQUEST
     return HTTPStatus.NO_CONTENT

@@ -175,7 +175,7 @@ class FakeRedis:
     def __init__(self, replicas: int) -> None:
         self.replicas, self.commands = replicas, list[tuple[Any, ...]]()
 
-    def pipeline(self, *, transaction: bool) -> "FakeRedis":
+    def pipeline(self, *, transaction: bool) -> FakeRedis:
         assert not transaction, "WAIT does not block in a transaction"
         return self
 
