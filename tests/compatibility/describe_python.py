@@ -129,10 +129,13 @@ def _return_type(function: Any) -> Any:
     annotation = _signature(function).return_annotation
     if not isinstance(annotation, str):
         return annotation
+    owner = getattr(function, "__globals__", {}).get(function.__qualname__.partition(".")[0])
+    scopes = (owner, function)
+    generics = {t.__name__: t for each in scopes for t in getattr(each, "__type_params__", ())}
     try:
-        return eval(annotation, getattr(function, "__globals__", {}))
+        return eval(annotation, getattr(function, "__globals__", {}), generics)
     except NameError:
-        return eval(annotation, _import_for_type_checking(function.__module__))
+        return eval(annotation, _import_for_type_checking(function.__module__), generics)
 
 
 @cache

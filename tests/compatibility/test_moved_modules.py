@@ -31,6 +31,7 @@ def test_a_moved_package_has_all_its_modules(old, new):
     for path in (new, *inner):
         alias, target = import_module(old + path.removeprefix(new)), import_module(path)
         public = [name for name, value in vars(target).items() if callable(value)]
+        public = [name for name in public if name != "__annotate__"]  # each module has its own
         assert all(getattr(alias, name) is getattr(target, name) for name in public)
     with pytest.raises(ModuleNotFoundError):
         import_module(f"{old}.absent")

@@ -36,6 +36,10 @@ class HealthServicer(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # i
             await context.abort(grpc.StatusCode.NOT_FOUND)
         return _Response(status=self._statuses[request.service])
 
+    async def List(self, request: Any, context: Any) -> Any:
+        statuses = {name: _Response(status=status) for name, status in self._statuses.items()}
+        return health_pb2.HealthListResponse(statuses=statuses)
+
     async def Watch(self, request: Any, context: Any) -> None:
         sent = None
         while True:

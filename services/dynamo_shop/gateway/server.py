@@ -1,7 +1,7 @@
 """Run the gateway on uvicorn until SIGTERM or Ctrl-C."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, cast
@@ -126,16 +126,18 @@ class _JoiningTransport:
 
 
 class _PausingParser(httptools.HttpRequestParser):
-    """Keeps the data that follows a request to upgrade, which uvicorn drops."""
+    """Keeps the data that follows an ignored request to upgrade, whose body uvicorn drops."""
 
+    is_upgrade_ignored: Callable[[], bool]
     unparsed: memoryview | None = None
 
     def feed_data(self, data: Any) -> None:
         try:
             super().feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:
+            if not self.is_upgrade_ignored():
+                raise
             self.unparsed = memoryview(data)[upgrade.args[0] :]
-            raise
 
 
 class _Http1Protocol(HttpToolsProtocol):
@@ -152,7 +154,8 @@ class _Http1Protocol(HttpToolsProtocol):
 
     def data_received(self, data: bytes | memoryview) -> None:
         super().data_received(data)
-        while (rest := self.parser.unparsed) is not None and self._is_upgrade_ignored():
+        # uvicorn discards the parser after a CONNECT.
+        while self.parser is not None and (rest := self.parser.unparsed) is not None:
             version = self.parser.get_http_version().encode()
             line = b"%b %b HTTP/%b\r\n" % (self.parser.get_method(), self.url, version)
             fields = [b"%b: %b\r\n" % each for each in self.headers if each[0] != b"upgrade"]
@@ -173,10 +176,11 @@ class _Http1Protocol(HttpToolsProtocol):
         return is_offered and not self._should_upgrade()
 
     def _unsupported_upgrade_warning(self) -> None:
-        """Clients offer h2c by default; that is no reason to log."""
+        """A CONNECT is refused, which is no reason to log."""
 
     def _replace_parser(self) -> None:
         self.parser = _PausingParser(self)
+        self.parser.is_upgrade_ignored = self._is_upgrade_ignored
         self.parser.set_dangerous_leniencies(lenient_data_after_close=True)  # as uvicorn does
 
 

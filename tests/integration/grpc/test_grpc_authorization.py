@@ -31,6 +31,7 @@ TIMEOUT_S = 15
 LEVELS = ("public", "user", "read", "write", "admin")
 NEEDS = {
     "grpc.health.v1.Health.Check": "public",
+    "grpc.health.v1.Health.List": "public",
     "grpc.health.v1.Health.Watch": "public",
     "grpc.reflection.v1alpha.ServerReflection.ServerReflectionInfo": "public",
     "dynamo.v1.KV.Get": "read",
@@ -219,6 +220,15 @@ async def test_each_rpc_is_allowed_from_exactly_its_level() -> None:
                 name: StatusCode.OK if LEVELS.index(level) >= LEVELS.index(needed) else denied
                 for name, needed in NEEDS.items()
             }, level
+
+
+async def test_the_health_list_agrees_with_each_check() -> None:
+    async with serving() as (_, channel):
+        health = health_pb2_grpc.HealthStub(channel)
+        listed = (await health.List(health_pb2.HealthListRequest(), timeout=TIMEOUT_S)).statuses
+        assert {"", "liveness", "dynamo.v1.KV"} <= listed.keys()
+        for name, status in listed.items():
+            assert await health.Check(health_pb2.HealthCheckRequest(service=name)) == status
 
 
 async def test_certificates_and_authorization_headers() -> None:

@@ -54,7 +54,10 @@ def post(
         pytest.param(b'{"Key": 1e999999}', "SerializationException", id="huge number"),
         pytest.param(b'{"Key": ' + b"9" * 9000 + b"}", "SerializationException", id="long number"),
         pytest.param(b'{"TableName": 5, "Key": {}}', "SerializationException", id="wrong type"),
-        pytest.param(b'{"Key":' * 50_000, "ValidationException", id="deep"),
+        *(
+            pytest.param(b'{"Key":' * n + b"1" + b"}" * n, "ValidationException", id=f"{n} deep")
+            for n in (5000, 50_000, 190_000)
+        ),
         pytest.param(b"[" + b"{}," * JSON_ELEMENTS_MAX, "ValidationException", id="wide"),
     ],
 )

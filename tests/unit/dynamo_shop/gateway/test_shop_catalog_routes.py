@@ -46,7 +46,7 @@ async def test_a_variant_is_created_found_bought_and_reviewed(tmp_path: Path) ->
 
 
 async def test_media_is_served_with_validators_and_ranges(tmp_path: Path) -> None:
-    data = b"\xff\xd8\xff" + Random(1).randbytes(600_000)
+    data = b"\xff\xd8\xff" + Random(1).randbytes(600_000).replace(b"\xff", b"\0")
     async with running_gateway(tmp_path) as web:
         staff, guest = await web.sign_up("sam", "staff"), web.guest()
         script = await staff.post("/api/admin/media", json={"data": "PHN2Zy8+"})

@@ -267,6 +267,16 @@ async def test_an_offer_to_upgrade_to_http2_is_ignored(web: Web) -> None:
     assert (received.count(b'"Query"'), received.count(b"\r\ndate: ")) == (2, 3)
 
 
+async def test_connect_is_refused_without_an_error(web: Web, caplog) -> None:
+    async with listen(web.gateway, ListenOptions()) as port, asyncio.timeout(30):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"CONNECT /x HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\nhost: x\r\n\r\n")
+        received = await reader.read()
+        writer.close()
+    assert [each[:1] for each in received.split(b"HTTP/1.1 ")[1:]] == [b"4"]
+    assert [each for each in caplog.records if each.name == "asyncio"] == []
+
+
 async def test_health_follows_the_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def get(query: str = "") -> int:
         return (await web.guest().get(f"/healthz{query}")).status_code
