@@ -25,6 +25,7 @@ from dynamo.toolkit.terminal import escape_controls
 from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesResponse
 from dynamo_shop.cli.options import Address, check_address
+from dynamo_shop.domain.crypto.outgoing_tls import allow_plain_authorities
 from dynamo_shop.domain.errors import HandshakeFailed, InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import as_message
@@ -267,7 +268,8 @@ async def _load(
     options, currencies = contents.options, (await _ask_shop(address)).known_currency_codes
     async with Peers(address) as peers:
         if options.fetches_images:
-            async with httpx.AsyncClient(timeout=TIMEOUT_MS / 1000) as http:
+            tls = allow_plain_authorities(httpx.create_ssl_context())
+            async with httpx.AsyncClient(verify=tls, timeout=TIMEOUT_MS / 1000) as http:
                 for failure in await copy_images(contents, peers, http, options.progress):
                     typer.echo(escape_controls(failure), err=True)
         loader = ProductLoader(

@@ -1,12 +1,14 @@
 """Connections to the mail server. Each sends one email at a time, and is reused for a while."""
 
 import asyncio
+import ssl
 from contextlib import suppress
 from email.message import Message
 from email.utils import parseaddr
 
 import aiosmtplib
 
+from dynamo_shop.domain.crypto.outgoing_tls import allow_plain_authorities
 from dynamo_shop.services.email.settings import MailSettings, SmtpTls, domain_of
 
 IDLE_S = 2.0
@@ -40,10 +42,13 @@ class SmtpConnections:
                 password=settings.password or None,
                 use_tls=settings.tls is SmtpTls.IMPLICIT,
                 start_tls=settings.start_tls,
-                cert_bundle=str(settings.ca_file) if settings.ca_file else None,
+                tls_context=await asyncio.to_thread(self._load_authorities),
                 timeout=None,
             )
             await self._send_on(connection, 0, mail)
+
+    def _load_authorities(self) -> ssl.SSLContext:
+        return allow_plain_authorities(ssl.create_default_context(cafile=self._settings.ca_file))
 
     async def _send_on(self, connection: aiosmtplib.SMTP, sent: int, mail: Message) -> None:
         try:

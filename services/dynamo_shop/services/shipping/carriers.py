@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 from dynamo_protos.shop import common_pb2, shipping_pb2
+from dynamo_shop.domain.crypto.outgoing_tls import allow_plain_authorities
 from dynamo_shop.domain.crypto.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
@@ -104,7 +105,7 @@ class HttpCarrier:
         import httpx
 
         self._url, self._secret, self._wall_ms = url, secret.encode(), wall_ms
-        self._tls = httpx.create_ssl_context()
+        self._tls = allow_plain_authorities(httpx.create_ssl_context())
 
     async def book(
         self, shipment: shipping_pb2.Shipment, address: common_pb2.Address, timeout_ms: float
