@@ -25,6 +25,7 @@ PYTHONS = /usr/bin/python$(DEFAULT_VERSION) python$(DEFAULT_VERSION) python3 $(P
 PYTHON ?= $(shell for python in $(PYTHONS); do \
     $$python -c "import ensurepip; $(CHECK_VERSION)" 2>/dev/null && echo $$python && exit; done; echo python3)
 CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 14))
+CHECK_VENV = $(BIN)/python -c '$(CHECK_VERSION)' || { echo "make: $(VENV) needs Python 3.14 or later; run make clean."; exit 1; }
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -72,6 +73,7 @@ $(RUNNABLE): EXTRA := node
 $(SHOP_INSTALLED): EXTRA := shop
 $(INSTALLED): EXTRA := dev
 $(RUNNABLE) $(SHOP_INSTALLED) $(INSTALLED): pyproject.toml requirements.lock | $(BIN)/pip
+	@$(CHECK_VENV)
 	@echo "Installing into $(VENV); the first time takes a minute or two."
 	@{ [ -n "$$CI" ] && $(PIP_INSTALL) uv && $(BIN)/uv pip install --quiet --python $(VENV) $(LOCKED); } || \
 	    $(PIP_INSTALL) $(LOCKED) 2>$(VENV)/locked.log || { \

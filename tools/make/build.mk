@@ -13,10 +13,11 @@ SOURCES := setup.py $(shell find dynamo node client bench services protos -name 
 # is pure Python.
 wheel: export PIP_CONSTRAINT = requirements.lock
 wheel: | $(BIN)/pip
+	@$(CHECK_VENV)
 	@rm -rf dist/dynamo_kv-*.whl build/lib build/$${DYNAMO_OPTIMIZE:-3}
 	@if $(HAS_COMPILER); then export DYNAMO_COMPILE=1; echo "Compiling the core; this takes some minutes."; \
 	    else unset DYNAMO_COMPILE; echo "No C compiler or no Python headers: building the slower pure Python wheel."; \
-	    echo "For the compiled one, install them (Debian: apt-get install gcc python3-dev) and repeat."; fi; \
+	    echo "For the compiled one, install gcc and the headers of this Python, and repeat."; fi; \
 	    $(BIN)/pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
 	@echo "Install it with: pip install '$$(echo dist/dynamo_kv-*.whl)[node]'"
 
