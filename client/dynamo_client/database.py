@@ -98,7 +98,7 @@ def connect(
     access_key: str | AccessKey | None = None,
     tracing: bool = False,
     regions: str | Sequence[str] | None = None,
-) -> Database:
+) -> "Database":
     """Return a database to open with `async with`. One reachable seed is enough.
 
     `seeds`: HOST:PORT addresses, as separate arguments or comma-separated; or one URL, whose
@@ -202,7 +202,7 @@ class Database:
         self._guard: ForkGuard | None = None
         self._transactions: lazy.Transactions | None = None
 
-    async def __aenter__(self) -> Database:
+    async def __aenter__(self) -> "Database":
         if self._router is not None:
             raise Closed("this database was opened already; call connect again")
         try:
@@ -244,14 +244,14 @@ class Database:
         return self._require_router().regions.current or None
 
     @property
-    def security(self) -> lazy.Security:
+    def security(self) -> "lazy.Security":
         """Users, roles, access keys, rate limits and the audit log."""
         from dynamo_client.security import Security
 
         return Security(self, self._require_router())
 
     @property
-    def transactions(self) -> lazy.Transactions:
+    def transactions(self) -> "lazy.Transactions":
         """Tables with multi-item transactions, secondary indexes and a change log."""
         router = self._require_router()
         if self._transactions is None:
@@ -274,7 +274,7 @@ class Database:
         return self._transactions
 
     async def transact(
-        self, fn: Callable[[lazy.Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`.
 
@@ -286,7 +286,7 @@ class Database:
         """
         return await self.transactions.transact(fn, timeout_ms=timeout_ms)
 
-    def clone(self) -> Database:
+    def clone(self) -> "Database":
         """Return an unopened database with the same options, which continues this one's session."""
         clone = Database(
             seeds=self._seeds,
@@ -420,7 +420,7 @@ class Database:
 
     def mapping(
         self, name: str, codec: Codec[V, MaybeV] | None = None
-    ) -> lazy.TableMapping[V, MaybeV]:
+    ) -> "lazy.TableMapping[V, MaybeV]":
         """Return a strong table as plain values under str keys. The first write creates it.
 
         `name`: the table's name.
@@ -431,7 +431,7 @@ class Database:
 
     def _open_mapping(
         self, name: str, codec: Codec[V, MaybeV] | None
-    ) -> lazy.TableMapping[V, MaybeV]:
+    ) -> "lazy.TableMapping[V, MaybeV]":
         from dynamo_client.mapping import TableMapping
 
         return TableMapping(
@@ -447,7 +447,7 @@ class Database:
         """
         return self._find_table(name, lambda _: False).is_strong
 
-    def session(self, token: bytes = b"") -> lazy.Session:
+    def session(self, token: bytes = b"") -> "lazy.Session":
         """Start a session with read-your-writes and monotonic reads at any R.
 
         `token`: the result of an earlier session's `token()`, to resume that session.
@@ -585,7 +585,7 @@ class Database:
 
     async def load_report(
         self, table: str | None = None, *, seconds: int = 10, wait_s: float | None = 3.0
-    ) -> lazy.LoadReport:
+    ) -> "lazy.LoadReport":
         """Return the load of the last 2 to 60 `seconds`, by table, key and client.
 
         `table`: a table's name; by default all tables that the user may read.
@@ -601,7 +601,7 @@ class Database:
 
     async def configure_log(
         self, *, level: str | None = None, slow_ms: int | None = None, node: str | None = None
-    ) -> lazy.LoadReport:
+    ) -> "lazy.LoadReport":
         """Set the log `level`, or the duration from which a request is slow, until a restart.
 
         In the returned report, only two fields are filled in: `members` has each node's log
@@ -660,7 +660,7 @@ class Database:
         return await change_regions(self._router_for_request(), InitRegion(name), timeout_ms)
 
     async def add_region(
-        self, name: str, nodes: Iterable[lazy.NodeConfig], *, timeout_ms: float = 5000
+        self, name: str, nodes: Iterable["lazy.NodeConfig"], *, timeout_ms: float = 5000
     ) -> str:
         """Add a region of nodes that wait to join. They are members once `target()` is None.
 

@@ -696,7 +696,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
 
         return await delete_in_parts(operations.check_keys(self._id, as_key_pairs(keys)), delete)
 
-    def batch_writer(self, *, timeout_ms: float = 30_000) -> lazy.BatchWriter[V]:
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
 
         `timeout_ms`: how long each batch is retried.
@@ -722,7 +722,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.StrongEntries[V]:
+    ) -> "lazy.StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`.
 
         `key`: the partition key, as str or bytes.
@@ -751,7 +751,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.StrongEntries[V]:
+    ) -> "lazy.StrongEntries[V]":
         """Iterate over all items, grouped by partition key.
 
         `limit`: the most items to return in all; by default there is no limit.
@@ -770,7 +770,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> lazy.StrongChanges[V]:
+    ) -> "lazy.StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order.
 
         `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
@@ -796,8 +796,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         return StrongChanges(stream, decode)
 
     def group(
-        self, name: str, leases: lazy.Leases, **options: Unpack[lazy.GroupOptions]
-    ) -> lazy.Group[lazy.StrongChange[V]]:
+        self, name: str, leases: "lazy.Leases", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`.
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
@@ -816,7 +816,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         wait_ms: float = LOCK_WAIT_MS,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> lazy.Lock:
+    ) -> "lazy.Lock":
         """Return a context manager that holds an item as a lock, and renews its lease.
 
         The lock is not reentrant.
@@ -841,7 +841,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
             holder,
         )
 
-    def with_codec(self, codec: Codec[W, MaybeW]) -> StrongTable[W, MaybeW]:
+    def with_codec(self, codec: Codec[W, MaybeW]) -> "StrongTable[W, MaybeW]":
         """Return the same table with another codec, and without a cache.
 
         `codec`: converts values to and from bytes.
@@ -859,7 +859,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
 
     def _entries(
         self, selection: RangeSelection, limit: int | None, timeout_ms: float | None
-    ) -> lazy.StrongEntries[V]:
+    ) -> "lazy.StrongEntries[V]":
         operations = self._operations
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
 

@@ -446,7 +446,7 @@ class Table(Memoizing, Generic[V, Current]):
         pr: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.Entries[V]:
+    ) -> "lazy.Entries[V]":
         """Iterate over one partition key's items in sort key order.
 
         `key`: the partition key, as str or bytes.
@@ -482,7 +482,7 @@ class Table(Memoizing, Generic[V, Current]):
         r: int | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.Entries[V]:
+    ) -> "lazy.Entries[V]":
         """Iterate over all items, grouped by partition key.
 
         A scan is not a snapshot: each item is read at some time during the scan.
@@ -504,7 +504,7 @@ class Table(Memoizing, Generic[V, Current]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30_000,
-    ) -> lazy.Changes[V]:
+    ) -> "lazy.Changes[V]":
         """Iterate over changes, starting now or after the `cursor` of an earlier watch.
 
         Every acknowledged write is delivered at least once, unless a later version of the item is
@@ -530,8 +530,8 @@ class Table(Memoizing, Generic[V, Current]):
         return Changes(stream, self._decode)
 
     def group(
-        self, name: str, leases: lazy.Leases, **options: Unpack[lazy.GroupOptions]
-    ) -> lazy.Group[lazy.Change[V]]:
+        self, name: str, leases: "lazy.Leases", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.Change[V]]":
         """Return a consumer group member, which is a context manager and an iterator.
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
@@ -556,7 +556,7 @@ class Table(Memoizing, Generic[V, Current]):
         limit: int | None,
         r: int | None,
         timeout_ms: float | None,
-    ) -> lazy.Entries[V]:
+    ) -> "lazy.Entries[V]":
         operations = self._operations
         time_limit = self._time_limit(timeout_ms)
 
@@ -571,7 +571,7 @@ class Table(Memoizing, Generic[V, Current]):
             return MergedEntries(read, decode, scan, limit, operations.is_wide(scan))
         return Entries(read, self._decode, scan, limit, operations.is_wide(scan))
 
-    def counter(self, key: Key, **options: Unpack[lazy.Options]) -> lazy.Counter:
+    def counter(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Counter":
         """Return a CRDT counter. Raises InvalidRequest unless the conflict rule is `crdt`.
 
         `key`: the partition key, as str or bytes.
@@ -580,7 +580,7 @@ class Table(Memoizing, Generic[V, Current]):
         """
         return lazy.Counter(self._document(key, options))
 
-    def set(self, key: Key, **options: Unpack[lazy.Options]) -> lazy.Set[V]:
+    def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
         """Return a CRDT set. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
@@ -589,7 +589,7 @@ class Table(Memoizing, Generic[V, Current]):
         """
         return lazy.Set(self._document(key, options))
 
-    def map(self, key: Key, **options: Unpack[lazy.Options]) -> lazy.Map[V]:
+    def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
         """Return a CRDT map. Raises like `counter`.
 
         `key`: the partition key, as str or bytes.
@@ -598,7 +598,7 @@ class Table(Memoizing, Generic[V, Current]):
         """
         return lazy.Map(self._document(key, options))
 
-    def _document(self, key: Key, options: lazy.Options) -> lazy.Document:
+    def _document(self, key: Key, options: "lazy.Options") -> "lazy.Document":
         if not self._documents:
             raise InvalidRequest(
                 f"{self.name} has plain values; counters, sets and maps need a `crdt` table"
@@ -722,7 +722,7 @@ class Table(Memoizing, Generic[V, Current]):
             handle = self._for_delete(self._with_pr(handle, None, pr))
         return await delete_in_parts(items, partial(self._delete_batch, handle, w, timeout_ms))
 
-    def batch_writer(self, *, timeout_ms: float = 30_000) -> lazy.BatchWriter[V]:
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
 
         `timeout_ms`: how long each batch is retried.

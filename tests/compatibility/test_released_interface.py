@@ -21,7 +21,7 @@ def test_python_names_and_signatures(release: Path) -> None:
         if name.startswith("dynamo_client.sync:StrongTable.") and "variadic keyword" in facts:
             facts.remove("variadic keyword")
             facts += [fact for fact in released[name.replace(".sync:", ":")] if fact != "async"]
-        # Python 3.11 reported the signature of `Enum(value, names, ...)`, which creates a new class,
+        # Python 3.11 reported the signature of `Enum(value, names, ...)`, which creates a class,
         # for every enum. An enum with members refuses that call.
         if "boundary=" in facts:
             facts[:] = [fact for fact in facts if fact.startswith("extends")]

@@ -71,7 +71,7 @@ class Client:
     async def _resolve(self) -> Database:
         return await self._find_connection().wait_until_open()
 
-    def _find_connection(self) -> _Connection:
+    def _find_connection(self) -> "_Connection":
         loop = asyncio._get_running_loop()
         if loop is None:
             raise Closed("no asyncio event loop is running; use dynamo_client.sync.Client")
@@ -159,7 +159,7 @@ class Client:
         return LazyMapping(name, open_table, find_table)
 
     @property
-    def transactions(self) -> lazy.LazyTransactions:
+    def transactions(self) -> "lazy.LazyTransactions":
         """The transactional tables, with the methods of `Transactions`."""
         if self._transactions is None:
             from dynamo_client.lazy.transactions import LazyTransactions
@@ -168,7 +168,7 @@ class Client:
         return self._transactions
 
     async def transact(
-        self, fn: Callable[[lazy.Transaction], Awaitable[T]], *, timeout_ms: float | None = None
+        self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""
         return await (await self.transactions._resolve()).transact(fn, timeout_ms=timeout_ms)

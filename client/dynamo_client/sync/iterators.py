@@ -33,7 +33,7 @@ class _ChangeIterator[T]:
     def __init__(
         self,
         caller: LoopThread,
-        source: changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges,
+        source: "changes.Changes | strong_changes.StrongChanges | lazy.TransactionalChanges",
     ) -> None:
         self._caller, self._source = caller, source
         self._is_fetching = False

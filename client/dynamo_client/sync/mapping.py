@@ -132,7 +132,7 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
         ttl: Duration = "30s",
         wait_ms: float = LOCK_WAIT_MS,
         holder: V | None = None,
-    ) -> lazy.Lock:
+    ) -> "lazy.Lock":
         """Return a lock on a key, like `StrongTable.lock`. It creates a missing table.
 
         `key`: the key that serves as the lock. It is in the mapping while the lock is held.

@@ -432,7 +432,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
             table.batch_delete(as_list("keys", keys), timeout_ms=timeout_ms, **unsupported)
         )
 
-    def batch_writer(self, *, timeout_ms: float = 30000) -> lazy.BatchWriter[V]:
+    def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
 
         `timeout_ms`: how long each batch is retried.
@@ -460,7 +460,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.StrongEntries[V]:
+    ) -> "lazy.StrongEntries[V]":
         """Like `Table.query`; each item is read linearizably and has a `version`.
 
         `key`: the partition key, as str or bytes.
@@ -504,7 +504,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         after: bytes | None = None,
         timeout_ms: float | None = None,
         **unsupported: Never,
-    ) -> lazy.StrongEntries[V]:
+    ) -> "lazy.StrongEntries[V]":
         """Iterate over all items, grouped by partition key.
 
         `limit`: the most items to return in all; by default there is no limit.
@@ -526,7 +526,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         existing: bool = False,
         timeout_ms: float | None = None,
         patience_ms: float = 30000,
-    ) -> lazy.StrongChanges[V]:
+    ) -> "lazy.StrongChanges[V]":
         """Like `Table.watch`, but delivers every version and deletion of an item, in order.
 
         `cursor`: the `cursor` of an earlier watch, to continue from there; by default start now.
@@ -544,8 +544,8 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         )
 
     def group(
-        self, name: str, leases: StrongTable, **options: Unpack[lazy.GroupOptions]
-    ) -> lazy.Group[lazy.StrongChange[V]]:
+        self, name: str, leases: "StrongTable", **options: "Unpack[lazy.GroupOptions]"
+    ) -> "lazy.Group[lazy.StrongChange[V]]":
         """Return a member of a consumer group, like `Table.group`.
 
         `name`: the group's name. Consumers with the same name divide the table's changes.
@@ -566,7 +566,7 @@ class StrongTable(BlockingMemoizing, Generic[V, MaybeV]):
         wait_ms: float = LOCK_WAIT_MS,
         holder: V | None = None,
         sort_key: Key = b"",
-    ) -> lazy.Lock:
+    ) -> "lazy.Lock":
         """Return a context manager that holds an item as a lock, and renews its lease.
 
         The lock is not reentrant.

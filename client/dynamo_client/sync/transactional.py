@@ -212,7 +212,7 @@ class TransactionalTable(Generic[V, MaybeV]):
             )
         )
 
-    def batch_writer(self, *, timeout_ms: float = 30000) -> lazy.BatchWriter[V]:
+    def batch_writer(self, *, timeout_ms: float = 30000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
 
         `timeout_ms`: how long each batch is retried.
@@ -490,7 +490,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         )
 
     def group(
-        self, name: str, leases: StrongTable, **options: Unpack[GroupOptions]
+        self, name: str, leases: "StrongTable", **options: Unpack[GroupOptions]
     ) -> Group[TransactionalChange[V]]:
         """Return a member of a consumer group, like `Table.group`. It needs a change log.
 

@@ -29,7 +29,7 @@ class UnboundTable(Generic[V, MaybeV]):
         self._target, self.codec = table, MSGPACK if codec is None else check_codec(codec)
         self.name = table.name if isinstance(table, TableInfo) else table
 
-    def _bind(self, transactions: lazy.Transactions) -> TransactionalTable:
+    def _bind(self, transactions: "lazy.Transactions") -> TransactionalTable:
         return transactions.table(self._target, self.codec)
 
 
@@ -65,7 +65,7 @@ class Transaction:
     def __init__(
         self,
         timeout_ms: float | None = None,
-        transactions: lazy.Transactions | None = None,
+        transactions: "lazy.Transactions | None" = None,
         attempts: TransactionAttempts | None = None,
     ) -> None:
         self._attempts = attempts
@@ -170,7 +170,7 @@ class Transaction:
         return name
 
 
-def require_table(table: object, transactions: lazy.Transactions | None) -> TransactionalTable:
+def require_table(table: object, transactions: "lazy.Transactions | None") -> TransactionalTable:
     if isinstance(table, UnboundTable) and transactions is not None:
         return table._bind(transactions)
     if not isinstance(table, TransactionalTable):

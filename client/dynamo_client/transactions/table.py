@@ -81,7 +81,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     def __init__(
         self,
-        transactions: lazy.Transactions,
+        transactions: "lazy.Transactions",
         ref: TableRef,
         codec: Codec = MSGPACK,
         cached: CachedReads | None = None,
@@ -315,7 +315,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         return await delete_in_parts([parse_keys(*pair) for pair in as_key_pairs(keys)], delete)
 
-    def batch_writer(self, *, timeout_ms: float = 30_000) -> lazy.BatchWriter[V]:
+    def batch_writer(self, *, timeout_ms: float = 30_000) -> "lazy.BatchWriter[V]":
         """Return a context manager that writes any number of items, in batches.
 
         `timeout_ms`: how long each batch is retried.
@@ -586,7 +586,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         """
         return Group(QUALIFIER + self.name, name, leases, self.watch, **options)
 
-    def _show_expired(self) -> TransactionalTable[V, MaybeV]:
+    def _show_expired(self) -> "TransactionalTable[V, MaybeV]":
         """Return the table as the DynamoDB API has it: an expired item exists until its deletion.
 
         The nodes' service, which restricted users go through, never shows one.

@@ -25,9 +25,10 @@ def change(cluster: MembershipCluster, action: str, *fields: object) -> View:
 def test_existing_tables_add_few_calls() -> None:
     cluster, history, counts = MembershipCluster(), TableHistory(), []
     for number in range(45):
-        with Profile(builtins=False) as profile:
+        with Profile() as profile:
             history.link(change(cluster, "create", f"counted-{number}", {}))
-        counts.append(sum(entry.callcount for entry in profile.getstats()))
+        in_python = [entry for entry in profile.getstats() if not isinstance(entry.code, str)]
+        counts.append(sum(entry.callcount for entry in in_python))
     growth = min(counts[40:]) - min(counts[:5])
     assert growth / 40 / len(cluster.cores) <= CALLS_PER_TABLE
 

@@ -29,7 +29,7 @@ for module, names in {
 }.items():
     for name in names.split():
         vars(module).pop(name, None)
-sys.platform = "win32"
+sys.platform, os.process_cpu_count = "win32", os.cpu_count
 
 import dynamo_client.sync, dynamo_pytest
 from dynamo import entrypoints
