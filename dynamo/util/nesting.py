@@ -2,15 +2,19 @@
 
 from typing import Any
 
+_CONTAINERS = (dict, list, tuple)
+
 
 def is_deeper(value: object, levels: int) -> bool:
     """Return whether dicts, lists and tuples are nested in more than this many levels."""
-    level: list[Any] = [value]
+    level: list[Any] = [[value]]
     for _ in range(levels + 1):
-        containers = [each for each in level if isinstance(each, dict | list | tuple)]
-        if not containers:
+        level = [
+            each
+            for parent in level
+            for each in (parent.values() if isinstance(parent, dict) else parent)
+            if isinstance(each, _CONTAINERS)
+        ]
+        if not level:
             return False
-        level = []
-        for container in containers:
-            level.extend(container.values() if isinstance(container, dict) else container)
     return True
