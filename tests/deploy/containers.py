@@ -21,6 +21,7 @@ from processes.cluster_process import ENVIRONMENT
 from dynamo.toolkit.process.child import ChildProcess, tie_to_parent
 
 UID = 10001
+OPT_LAYERS = "lowerdir=/opt,upperdir=/var/lib/.upper,workdir=/var/lib/.work"
 SUBNET, IPV6_PREFIX = "198.18.0", "fd00:18::"
 DEADLINE_S = 120.0
 POLL_S = 0.5
@@ -144,7 +145,10 @@ class Engine:
         run_tool("ip", "-n", namespace, "-batch", "-", stdin=inside)
         setup = [
             ["hostname", hostname],
-            *(["mount", "-t", "tmpfs", "-o", "mode=755", "none", p] for p in ("/opt", "/var/lib")),
+            ["mount", "-t", "tmpfs", "-o", "mode=755", "none", "/var/lib"],
+            # An overlay, because Python itself may be installed in /opt.
+            ["mkdir", "/var/lib/.upper", "/var/lib/.work"],
+            ["mount", "-t", "overlay", "-o", OPT_LAYERS, "none", "/opt"],
             ["mount", "--bind", self._etc, "/etc"],
         ]
         for target, source in sorted(mounts.items()):

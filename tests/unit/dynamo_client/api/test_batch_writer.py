@@ -170,8 +170,9 @@ async def test_the_rest_is_sent_or_reported(
 
 
 GREEN_PROGRAM = """
-import contextlib, sys
-import eventlet, gevent
+import contextlib, sys, warnings
+with warnings.catch_warnings(action="ignore"):  # eventlet is deprecated
+    import eventlet, gevent
 from dynamo_client import sync
 
 with sync.connect(sys.argv[1], timeout_ms=20_000) as db:
@@ -183,7 +184,7 @@ with sync.connect(sys.argv[1], timeout_ms=20_000) as db:
 
 
 def test_a_green_threads_timeout_or_kill_is_a_cancellation(seeds: str, db: Any) -> None:
-    command = [sys.executable, "-c", GREEN_PROGRAM, seeds]
+    command = [sys.executable, "-P", "-c", GREEN_PROGRAM, seeds]
     result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=120)
     assert result.stderr.count("last 1 writes") == 3
     assert not db.strong("ledger").get("green").found

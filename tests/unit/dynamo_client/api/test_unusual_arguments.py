@@ -86,7 +86,7 @@ with sync.connect(sys.argv[1], timeout_ms=20_000) as db:
 
 
 def test_a_cursor_or_context_is_never_compared_with_a_string(seeds: str) -> None:
-    subprocess.run([sys.executable, "-bb", "-c", BYTES_PROGRAM, seeds], check=True, timeout=120)
+    subprocess.run([sys.executable, "-Pbb", "-c", BYTES_PROGRAM, seeds], check=True, timeout=120)
 
 
 @pytest.mark.parametrize("name", NAMES)
