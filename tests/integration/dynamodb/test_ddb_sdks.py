@@ -73,7 +73,8 @@ async def build_environment(cluster: ClusterProcess) -> dict[str, str]:
 
 
 def run(*command: str) -> str:
-    environment = {**os.environ, "PYTHONPATH": ENVIRONMENT["PYTHONPATH"]}
+    path = ENVIRONMENT["PYTHONPATH"] if command[0] == sys.executable else ""  # aws has its own
+    environment = {**os.environ, "PYTHONPATH": path}
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=environment)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
