@@ -39,4 +39,5 @@ for module, names in LINUX_NAMES.items():
 fcntl.F_FULLFSYNC = 51  # Linux answers EINVAL, like a file system that lacks it.
 sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxy_settings=dict, _get_proxies=dict)
 sys.platform = "darwin"
+os.process_cpu_count = os.cpu_count
 sys.addaudithook(refuse)
