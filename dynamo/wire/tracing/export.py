@@ -23,6 +23,11 @@ SECONDS_BELOW = 100
 
 _OTLP = ("OTEL_EXPORTER_OTLP_TRACES_", "OTEL_EXPORTER_OTLP_")
 """The prefixes of the exporter's settings, by precedence."""
+_SESSION_PROVIDERS = (
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
+)
+"""These name a plugin that supplies the exporter's HTTP session."""
 _SAMPLERS = ("always_on", "always_off", "traceidratio")
 _CHOICES = {
     "OTEL_SDK_DISABLED": ("true", "false"),
@@ -96,7 +101,10 @@ def _build_exporters() -> Iterator["SpanExporter"]:
     if _read(protocol := _find_otlp("PROTOCOL")) != "grpc":
         from opentelemetry.exporter.otlp.proto.http import trace_exporter as over_http
 
-        yield over_http.OTLPSpanExporter(timeout=_read_timeout_ms() / 1000)
+        from dynamo.wire.tracing.https import ExportSession
+
+        session = None if any(map(_read, _SESSION_PROVIDERS)) else ExportSession()
+        yield over_http.OTLPSpanExporter(timeout=_read_timeout_ms() / 1000, session=session)
     elif is_installed("opentelemetry.exporter.otlp.proto.grpc"):
         from opentelemetry.exporter.otlp.proto.grpc import trace_exporter as over_grpc
 

@@ -20,7 +20,7 @@ class HttpExporter(InMemorySpanExporter):
 
     timeout_s = 0.0
 
-    def configure(self, timeout: float) -> HttpExporter:
+    def configure(self, timeout: float, session: object = None) -> HttpExporter:
         self.timeout_s = timeout
         return self
 
