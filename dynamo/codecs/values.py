@@ -63,8 +63,12 @@ def _encode_raw(value: Any) -> bytes:
     return bytes(value)
 
 
+def _dump_json(value: Any) -> bytes:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+
+
 def _encode_json(value: Any) -> bytes:
-    payload = json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    payload = _dump_json(value)
     may_be_deep = len(payload) > 2 * JSON_DEPTH_MAX and (
         payload.count(b"[") + payload.count(b"{") > JSON_DEPTH_MAX
     )
@@ -138,6 +142,9 @@ PREEMPTIBLE_MSGPACK = MSGPACK._replace(decode=_unpack_preemptibly)
 
 JSON = Codec("json", _encode_json, json.loads)
 """UTF-8 JSON, which cannot hold bytes values or more than 900 levels of nesting."""
+
+UNBOUNDED_JSON = JSON._replace(encode=_dump_json)
+"""Converts values that are already stored, which may be deeper than a new write."""
 
 RAW: Final = Codec("raw", _encode_raw, bytes)
 """Bytes, untouched."""
