@@ -13,6 +13,7 @@ that binds anything else gets a random identity.
 import inspect
 import logging
 import sys
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
@@ -45,7 +46,9 @@ class CallKeys:
         self._is_anonymous = not name and _is_anonymous(function)
         self._name = name or (uuid4().hex if self._is_anonymous else _identify(function))
         try:
-            self._signature = inspect.signature(function, follow_wrapped=False)
+            self._signature = inspect.signature(
+                function, follow_wrapped=False, annotation_format=Format.FORWARDREF
+            )
         except ValueError:  # a callable written in C, such as the wrapper of functools.cache
             self._signature = inspect.signature(lambda *args, **kwargs: None)
 

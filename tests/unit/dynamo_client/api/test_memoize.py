@@ -336,3 +336,11 @@ async def test_an_outage(client: Any) -> None:
             assert await settle(lenient("direct")) == "direct"
             with pytest.raises(Unavailable):
                 await settle(lenient.invalidate("direct"))
+
+
+def test_annotations_may_name_types_that_are_not_imported() -> None:
+    def price(sku: Sku) -> Money | int:  # noqa: F821
+        """Only its signature matters."""
+
+    keys = CallKeys(price, None)
+    assert keys.build(("a",), {}) == keys.build((), {"sku": "a"})
