@@ -10,7 +10,7 @@ COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_
 CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/client/test_suspended_client.py
 LOWEST_TESTED := tests/compatibility tests/integration/manual/test_docs_examples.py \
     tests/integration/backups/test_backup_credentials.py tests/integration/grpc/test_grpc_channel_settings.py \
-    $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo_bench dynamo_client dynamo_node dynamo_shop)
+    $(addprefix tests/unit/,dynamo/storage dynamo/wire dynamo/test_https_export.py dynamo_bench dynamo_client dynamo_node dynamo_shop)
 # Tests of modules that are not compiled.
 UNCOMPILED := $(addprefix tests/unit/dynamo/,membership process testing ring/test_placement.py) \
     $(wildcard tests/unit/dynamo_client/cli/test_cli_*.py) tests/unit/dynamo_client/transfer/test_transfer.py

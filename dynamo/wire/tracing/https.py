@@ -35,5 +35,13 @@ class _Adapter(HTTPAdapter):
 class _Connection(HTTPSConnection):
     def connect(self) -> None:
         # A reused context would keep trusting a CA that has been removed from the file.
-        self.ssl_context = create_urllib3_context(verify_flags=ssl.VERIFY_X509_PARTIAL_CHAIN)
+        self.ssl_context = _create_context()
+        if self.proxy_config and self.proxy_is_tunneling:
+            to_proxy = _create_context()
+            to_proxy.load_verify_locations(self.ca_certs, self.ca_cert_dir)
+            self.proxy_config = self.proxy_config._replace(ssl_context=to_proxy)
         super().connect()
+
+
+def _create_context() -> ssl.SSLContext:
+    return create_urllib3_context(verify_flags=ssl.VERIFY_X509_PARTIAL_CHAIN)

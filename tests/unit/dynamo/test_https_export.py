@@ -20,6 +20,11 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Length", "0")
         self.end_headers()
 
+    def do_CONNECT(self):
+        """As a proxy, record the request and refuse it."""
+        self.server.exports.append(self.path)
+        self.send_error(403)
+
 
 @pytest.fixture
 def collector(tmp_path, monkeypatch):
@@ -64,6 +69,28 @@ def test_a_certificate_for_another_host_is_refused(collector, monkeypatch):
     export_span(provider)
     provider.shutdown()
     assert not collector.exports
+
+
+@pytest.mark.slow
+def test_the_default_cas_are_trusted(collector, monkeypatch):
+    for name in ("OTEL_EXPORTER_OTLP_CERTIFICATE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(requests.adapters, "DEFAULT_CA_BUNDLE_PATH", str(collector.authority))
+    provider = build_provider({})
+    export_span(provider)
+    provider.shutdown()
+    assert len(collector.exports) == 1
+
+
+@pytest.mark.slow
+def test_a_proxy_may_have_the_private_ca_too(collector, monkeypatch):
+    monkeypatch.setenv("no_proxy", "")
+    monkeypatch.setenv("https_proxy", f"https://127.0.0.1:{collector.port}")
+    monkeypatch.delenv("NO_PROXY", raising=False)
+    provider = build_provider({})
+    export_span(provider)
+    provider.shutdown()
+    assert set(collector.exports) == {f"127.0.0.1:{collector.port}"}
 
 
 @pytest.mark.parametrize("signal", ["", "TRACES_"])
