@@ -6,6 +6,8 @@ FIGURES ?= outages failover speed service-level limit web-workers light-load wor
     shared-store dynamodb jobs growth space paper shop catalog $(if $(CASSANDRA_HOME),cassandra)
 ROUNDS ?= 3
 ROUND_SECONDS ?= 5
+# The search for the service level's limit starts here; lower it if a version misses the first rate.
+LIMIT_RATE ?= 592
 IN_ROUNDS = --rounds $(ROUNDS) --seconds $(ROUND_SECONDS)
 MEASURE := $(BIN)/dynamo-bench
 TO_STORES_PAGE := --page docs/internals/other-stores.md
@@ -19,7 +21,7 @@ FIGURE.cassandra = $(MEASURE) peers --only dynamo-kv,cassandra --cassandra-home 
 
 # docs/internals/benchmarks.md, and the README
 FIGURE.service-level = $(MEASURE) behind --events
-FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate 843 --runs 1
+FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate $(LIMIT_RATE) --runs 1
 FIGURE.web-workers = $(MEASURE) sync --web-workers 8 --compiled $(SHIPPED) $(IN_ROUNDS)
 FIGURE.light-load = $(MEASURE) compare --release $(RELEASE) --light $(IN_ROUNDS)
 FIGURE.work = for nodes in '' --nodes=3 --nodes=12; do $(BIN)/python tools/count_work.py $$nodes || exit; done
