@@ -36,6 +36,7 @@ OPTIONAL_MODULES = {
     "dynamo.toolkit.staleness.store": "bench",
     "dynamo.toolkit.staleness.wars": "bench",
     "dynamo.toolkit.staleness.worker": "bench",
+    "dynamo.wire.tracing.https": "tracing",
     "dynamo.wire.tracing.propagation": "tracing",
     "dynamo.wire.tracing.spans": "tracing",
     "dynamo_bench.performance.other_stores.django_site.application": "peers",

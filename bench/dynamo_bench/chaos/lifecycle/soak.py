@@ -43,8 +43,8 @@ TRANSACTION_PAUSE_S = 1.0
 """The longest pauses between a table's requests."""
 WARM_UP_SPEEDUP = 2
 """Divides all pauses in the first third of the rounds. Besides filling the buffers, this brings
-forward a single step of 2 MiB: CPython 3.11 doubles its table of interned strings after about
-40,000 short-lived entries, such as the keys of msgpack maps."""
+forward a single step in memory: CPython may enlarge its table of interned strings once many
+short-lived entries, such as the keys of msgpack maps, have passed through it."""
 RETAINED_BYTES_PER_WRITE = 2 * KIB
 """What a node may keep for a day of each transactional write: its change record and tombstones."""
 ROUND_S = 180.0
