@@ -9,10 +9,6 @@ import msgpack
 from dynamo.codecs.codec import Codec as Codec
 from dynamo.codecs.extension_types import pack_extension, unpack_extension
 from dynamo.errors import CannotDecode, CannotEncode, reraise_interrupt
-from dynamo.util.nesting import is_deeper
-
-JSON_DEPTH_MAX: Final = 900
-"""Every reader must be able to decode a value. A client on Python 3.11 manages about 990 levels."""
 
 
 def encode_value(codec: Codec, value: Any) -> bytes:
@@ -63,18 +59,8 @@ def _encode_raw(value: Any) -> bytes:
     return bytes(value)
 
 
-def _dump_json(value: Any) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
-
-
 def _encode_json(value: Any) -> bytes:
-    payload = _dump_json(value)
-    may_be_deep = len(payload) > 2 * JSON_DEPTH_MAX and (
-        payload.count(b"[") + payload.count(b"{") > JSON_DEPTH_MAX
-    )
-    if may_be_deep and is_deeper(value, JSON_DEPTH_MAX):
-        raise ValueError(f"it is nested too deeply; at most {JSON_DEPTH_MAX} levels are allowed")
-    return payload
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def _pack(value: Any) -> bytes:
@@ -141,10 +127,7 @@ PREEMPTIBLE_MSGPACK = MSGPACK._replace(decode=_unpack_preemptibly)
 """Calls Python code for each map that it decodes, which lets other threads run."""
 
 JSON = Codec("json", _encode_json, json.loads)
-"""UTF-8 JSON, which cannot hold bytes values or more than 900 levels of nesting."""
-
-UNBOUNDED_JSON = JSON._replace(encode=_dump_json)
-"""Converts values that are already stored, which may be deeper than a new write."""
+"""UTF-8 JSON, which cannot hold bytes values."""
 
 RAW: Final = Codec("raw", _encode_raw, bytes)
 """Bytes, untouched."""

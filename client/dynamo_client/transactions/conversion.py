@@ -7,7 +7,7 @@ a typed codec is therefore stored as the structure that it describes, and any ot
 from enum import Enum
 from typing import Any, NamedTuple
 
-from dynamo.codecs.values import MSGPACK, UNBOUNDED_JSON, Codec, decode_value, encode_value
+from dynamo.codecs.values import JSON, MSGPACK, Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode, CannotEncode
 from dynamo.transactions.values import KEEP, Written
 from dynamo_client._requests.codec_checks import (
@@ -17,7 +17,7 @@ from dynamo_client._requests.codec_checks import (
     name_format,
 )
 
-_STRUCTURED = {codec.name: codec for codec in (MSGPACK, UNBOUNDED_JSON)}
+_STRUCTURED = {codec.name: codec for codec in (MSGPACK, JSON)}
 
 
 class Conversion:

@@ -13,7 +13,6 @@ from typing import Any
 from dynamo.toolkit.inputs.errors import BadRecord, InputError
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, JsonMeter, is_dense_json
 from dynamo.toolkit.inputs.source import PIECE_CHARS, Source, read_text
-from dynamo.util.nesting import is_deeper
 
 DEPTH_MAX = 512
 """Deeper values would exhaust Python's stack when they are encoded or printed."""
@@ -289,5 +288,14 @@ def _parse_decimal(text: str) -> Decimal:
 
 
 def _check_depth(value: Any, chars: int) -> None:
-    if chars > 2 * DEPTH_MAX and is_deeper(value, DEPTH_MAX):  # each level takes two brackets
-        raise ValueError(_TOO_DEEP)
+    if chars <= 2 * DEPTH_MAX:  # each level takes two brackets
+        return
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        containers = [each for each in level if isinstance(each, dict | list)]
+        if not containers:
+            return
+        level = []
+        for container in containers:
+            level.extend(container.values() if isinstance(container, dict) else container)
+    raise ValueError(_TOO_DEEP)

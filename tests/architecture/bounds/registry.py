@@ -857,7 +857,6 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.membership.topology:FORMER_REGIONS_MAX": "names of former regions that are kept",
     "dynamo.membership.founding:ROSTERS_MAX": "rosters that a node remembers before it starts",
     "dynamo.membership.reconfiguration.plan:LABEL_CHARS_MAX": "host and zone name length",
-    "dynamo.codecs.values:JSON_DEPTH_MAX": "nesting of a JSON value",
     "dynamo.crdt.entries:DEPTH_MAX": "depth of a field path",
     "dynamo.crdt.entries:INTEGER_MAX": "numeric range",
     "dynamo.crdt.entries:NAME_BYTES_MAX": "field name length",
