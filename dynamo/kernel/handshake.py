@@ -61,8 +61,6 @@ class Accepted(NamedTuple):
 
     is_probe: bool
     clock: ClockReading | None
-    is_founded_again: bool
-    """This node is of a newly founded cluster, but the peer knew an earlier disk of it."""
 
 
 class Refused(NamedTuple):
@@ -198,22 +196,20 @@ class Handshake:
             return Refused(why)
         if (peer.boot_remembered or 0) > self._me.boot or core.marks.is_rolled_back(peer.mark):
             self._store.put_meta(ROLLED_BACK, b"1")
-            return RolledBack(
-                f"{me}'s disk was rolled back: {name} has seen a later state of it; "
-                "restart the node to rebuild from its peers"
-            )
+            problem = f"{me}'s disk was rolled back: {name} has seen a later state of it"
+            if lineage.knows_other_disk(peer, self._me):
+                problem = f"{me}'s disk was rolled back or bootstrapped again: {name} knows another"
+            return RolledBack(f"{problem}; restart the node to rebuild from its peers")
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot
             return Refused(f"{name}'s disk was rolled back: {me} has seen a later boot")
-        is_unrelated = lineage.are_unrelated(core.archive.ancestors, peer.ancestors)
-        is_founded_again = is_unrelated and lineage.knows_other_disk(peer, self._me)
         self.record_boots([peer])
         if is_dialing:  # the peer has replied to this node's hello
             core.witness_wait.stop_awaiting([name])
         has_higher_name_dialed = is_dialing == (name < me)
         is_probe = has_higher_name_dialed and not (peer.learns or self._offers_newer_ring(peer))
         clock = ClockReading(peer.clock_ms, peer.time_ms, is_confirmed=peer.time_ms > 0)
-        return Accepted(is_probe, clock if peer.clock_ms else None, is_founded_again)
+        return Accepted(is_probe, clock if peer.clock_ms else None)
 
     def record_failed_dial(self, peer: NodeId, reason: str) -> None:
         """Stop awaiting a witness, unless its link to this node's last start must time out."""
@@ -224,8 +220,13 @@ class Handshake:
             wait.stop_awaiting([peer])
 
     def find_later_boot(self, peer: Hello) -> int | None:
-        """Return a boot number above the peer's if its disk was rolled back, otherwise None."""
+        """Return a boot number above the peer's if its disk was rolled back, otherwise None.
+
+        A replacement disk that was bootstrapped is rolled back to the cluster's empty first state.
+        """
         known = self._get_boots(peer)
+        if lineage.is_founder(peer) and peer.incarnation != known.incarnation:
+            return peer.boot + 1
         if known.is_rolled_back(peer.incarnation, peer.boot, peer.boot_history):
             return max(known.number, peer.boot + 1)
         return None
@@ -331,7 +332,7 @@ class Handshake:
         return True
 
     def _is_founded_separately(self, peer: Hello) -> bool:
-        """A lone node that was bootstrapped again at a member's address replaces that member."""
+        """A lone node that was bootstrapped again at a member's address may rebuild instead."""
         if not lineage.are_unrelated(self._core.archive.ancestors, peer.ancestors):
             return False
         name, topology = NodeId(peer.name), self._core.topology

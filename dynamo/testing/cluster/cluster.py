@@ -109,6 +109,11 @@ class Machine:
         self.lose_power()
         self.disk.replace(image)
 
+    def bootstrap_again(self) -> None:
+        """Start the node with `--bootstrap`, which is a mistake once the cluster exists."""
+        self._bootstrapped = False
+        self.start()
+
     def die(self) -> None:
         """Destroy the machine and its disk permanently."""
         self.lose_disk()

@@ -20,6 +20,7 @@ from dynamo.config import (
     check_cluster_id,
 )
 from dynamo.errors import DynamoError
+from dynamo.kernel.handshake import RolledBack
 from dynamo.kernel.node_core import RejoinRequired
 from dynamo.limits import NodeLimits
 from dynamo.model.workers import index_of
@@ -114,7 +115,8 @@ def run(options: RunOptions, serve: Serve) -> int:
     with node_directory(Path(node.data)):
         claim_directory(Path(node.data), config.id, node.name)
         try:
-            status = _serve_once(serve(config, node.name, bootstrap=options.bootstrap, ready=ready))
+            serving = serve(config, node.name, bootstrap=options.bootstrap, ready=ready)
+            status = _serve_once(serving, bootstrap=options.bootstrap)
             while status is None:
                 status = _serve_once(serve(config, node.name, bootstrap=False, ready=ready))
         except HasLeft as left:
@@ -144,8 +146,8 @@ def warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
     )
 
 
-def _serve_once(serving: Coroutine[Any, Any, None]) -> int | None:
-    """Return the exit status, or None if the node must restart with an empty store."""
+def _serve_once(serving: Coroutine[Any, Any, None], *, bootstrap: bool = False) -> int | None:
+    """Return the exit status, or None if the node must restart without --bootstrap."""
     log = structlog.get_logger()
     try:
         with real_time.read_directly():
@@ -156,6 +158,10 @@ def _serve_once(serving: Coroutine[Any, Any, None]) -> int | None:
         cause = first_cause(error)
         if isinstance(cause, RejoinRequired):
             log.warning("restarting with an empty store", reason=str(cause))
+            return None
+        # A supervisor would repeat the flag, and a node without a disk would be a founder again.
+        if bootstrap and isinstance(cause, RolledBack):
+            log.warning("restarting without --bootstrap, to rebuild from the existing cluster")
             return None
         if not isinstance(cause, DynamoError | OSError):
             raise

@@ -9,7 +9,6 @@ from dataclasses import replace
 import grpc.aio
 import pytest
 from processes.cluster_process import free_port, until
-from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
 from dynamo.config import builtin
@@ -36,7 +35,7 @@ def find_key(db, table, lost):
 
 
 @pytest.mark.parametrize("pr", [None, 1], ids=["founded by an earlier release", "new"])
-async def test_a_node_that_is_bootstrapped_again_has_the_clusters_pr(tmp_path, monkeypatch, pr):
+async def test_a_late_founder_has_the_clusters_pr(tmp_path, monkeypatch, pr):
     config = replace(builtin(2, str(tmp_path), free_port(2)), partitions=4)
     async with AsyncExitStack() as stack:
         with monkeypatch.context() as patch:
@@ -50,18 +49,25 @@ async def test_a_node_that_is_bootstrapped_again_has_the_clusters_pr(tmp_path, m
 
 
 @pytest.mark.parametrize("bootstrap", [True, False])
-async def test_a_node_that_is_bootstrapped_alone_warns_when_a_member_returns(tmp_path, bootstrap):
-    config = replace(builtin(2), partitions=4)
+@pytest.mark.parametrize("pr", [None, 1], ids=["founded by an earlier release", "new"])
+async def test_a_wiped_node_that_starts_alone_leaves_the_pr(tmp_path, monkeypatch, pr, bootstrap):
+    config = replace(builtin(3), partitions=4)
+    if pr is None:
+        monkeypatch.setattr("dynamo_node.runtime.assembly.with_default_pr", lambda table: table)
     async with LocalCluster(path=tmp_path, config=config) as cluster:
-        await cluster.stop("n1")
-        await cluster.stop("n2")
+        monkeypatch.undo()
+        for name in cluster.names:
+            await cluster.stop(name)
         shutil.rmtree(cluster.config.node("n2").data)
-        with capture_logs() as logs:
-            async with running_node(cluster.config, "n2", bootstrap=bootstrap) as wiped:
-                await cluster.start("n1")
-                await until(lambda: wiped.is_linked("n1"), "a link")
-    warned = [each["peer"] for each in logs if "although its cluster existed" in each["event"]]
-    assert warned == (["n1"] if bootstrap else [])
+        async with running_node(cluster.config, "n2", bootstrap=bootstrap) as wiped:
+            await cluster.start("n1")
+            await until(lambda: wiped.is_linked("n1") or wiped.failed.done(), "a handshake")
+            assert wiped.failed.done() == bootstrap
+        await cluster.start("n3")
+        await cluster.start("n2")
+        await until(lambda: cluster.node("n2").core.reconfiguration.is_voter, "n2 votes")
+        async with connect(cluster.config.node("n2").seed) as db:
+            assert db.view().table("session").pr == pr
 
 
 async def test_the_setting():

@@ -181,7 +181,10 @@ async def test_a_separately_founded_node_does_not_pass_for_a_member_that_is_down
         await cluster.stop("n2")
         shutil.rmtree(n2.data)  # At the member's address, it replaces a lost disk.
         async with assembly.running_node(cluster.config, "n2", bootstrap=True) as again:
-            await until(lambda: again.is_linked("n1") and cluster.node("n1").is_linked("n2"), "n2")
+            await until(again.failed.done, "n2 must rebuild")
+            assert isinstance(again.failed.exception(), RolledBack)
+        await cluster.start("n2")
+        await until(lambda: cluster.node("n1").is_linked("n2"), "n2")
 
 
 async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(

@@ -256,6 +256,15 @@ async def test_snapshot_of_a_running_node_is_detected(nodes: DamagedCluster) -> 
     await nodes.assert_complete("n2")
 
 
+async def test_a_lost_disk_is_rebuilt_in_spite_of_bootstrap(nodes: DamagedCluster) -> None:
+    await nodes.write(5)
+    shutil.rmtree(await nodes.stop("n2", signal.SIGKILL))
+    await nodes.cluster.run_by_hand("n2", options=("--bootstrap",))
+    await until(lambda: nodes.opened("n2")["partitions_missing"] == 256, "n2 rebuilds")
+    await wait_until_all_serve(nodes.cluster.seeds, 3)
+    await nodes.assert_complete("n2")
+
+
 async def test_two_daemons_on_one_directory(nodes: DamagedCluster) -> None:
     config = str(nodes.cluster.data / "cluster.yml")
     second = await run(*SMALL_NODE, "run", "--config", config, "--name", "n1")

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from clusters.recovery_cluster import SKEW_MS, TIMEOUT_MS, Cluster, run_command, use_small_segments
 from processes.cluster_process import until
-from structlog.testing import capture_logs
 
 from dynamo.storage import OsFiles
 from dynamo.storage.offline import verify_store
@@ -84,18 +83,16 @@ async def test_recover_and_repair_work_across_regions(tmp_path: Path) -> None:
     assert find_nodes_with(tmp_path, b"canary") == {"eu1", "eu2"}
 
 
-async def test_a_recovered_founder_gets_no_warning_about_bootstrap(tmp_path: Path) -> None:
+async def test_a_recovered_founder_is_not_taken_for_bootstrapped_again(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 2)
     await cluster.fill()
     cluster.move_aside("n2")
     async with running_node(cluster.local.config, "n2", bootstrap=False):
         pass
     assert run_command("recover", tmp_path / "n2") == 0
-    with capture_logs() as logs:
-        async with cluster.running():
-            events = [each["event"] for each in logs]
-    assert "peer linked" in events
-    assert not [event for event in events if "--bootstrap" in event]
+    async with cluster.running() as db:
+        assert (await db.strong("accounts").get("alice")).value == 100
+        assert not any(node.failed.done() for node in cluster.nodes)
 
 
 async def test_recover_restores_votes_of_later_incarnations(tmp_path: Path) -> None:

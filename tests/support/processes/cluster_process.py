@@ -217,7 +217,7 @@ class ClusterProcess:
 
         await until(serves, "the killed nodes serve again")
 
-    async def run_by_hand(self, *names: str) -> None:
+    async def run_by_hand(self, *names: str, options: tuple[str, ...] = ()) -> None:
         """Start nodes that `up --no-restart` leaves down, and wait until they serve."""
         await self.until_exited(*names)
         for name in names:
@@ -230,6 +230,7 @@ class ClusterProcess:
                 str(self.data / "cluster.yml"),
                 "--name",
                 name,
+                *options,
             )
         for name in names:
             program = self._by_hand[name]
