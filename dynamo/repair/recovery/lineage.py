@@ -43,14 +43,6 @@ def are_unrelated(ours: Collection[str], theirs: Collection[str]) -> bool:
     return bool(ours and theirs) and set(ours).isdisjoint(theirs)
 
 
-def is_founder(node: Hello) -> bool:
-    """Return whether the node's store began empty but complete. Only such a store is an ancestor.
-
-    A founder no longer says so once it has heard of ANCESTORS_MAX older ones.
-    """
-    return node.incarnation in node.ancestors
-
-
 def knows_other_disk(witness: Hello, node: Hello) -> bool:
     """Return whether `witness` is, or last met, another incarnation under the node's name."""
     known = [(witness.name, witness.incarnation, witness.boot), *witness.witnessed]
