@@ -27,7 +27,7 @@ from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_MIN, V_FOUNDING_FACTS
 from dynamo.repair.recovery import lineage
-from dynamo.repair.recovery.boot import ROLLED_BACK, Boot
+from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, is_founder
 from dynamo.repair.recovery.rollback_detection import (
     KnownBoots,
     decode_known_boots,
@@ -114,6 +114,7 @@ class Handshake:
             boot_history=boot.history,
             durability=node.durability,
             grpc_port=node.grpc_port,
+            is_founder=is_founder(store.get_meta, boot.incarnation),
         )
         self._boots = decode_known_boots(store.get_meta(PEER_BOOTS))
         self._rolled_back_peers: dict[NodeId, int] = {}
@@ -225,7 +226,7 @@ class Handshake:
         A replacement disk that was bootstrapped is rolled back to the cluster's empty first state.
         """
         known = self._get_boots(peer)
-        if lineage.is_founder(peer) and peer.incarnation != known.incarnation:
+        if peer.is_founder and peer.incarnation != known.incarnation:
             return peer.boot + 1
         if known.is_rolled_back(peer.incarnation, peer.boot, peer.boot_history):
             return max(known.number, peer.boot + 1)

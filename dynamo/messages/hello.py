@@ -91,6 +91,8 @@ class Hello(NamedTuple):
     """To a client, with `founding_limits`: they let it say why two fingerprints differ."""
     active_protocol: int = 0
     """To a client: the version below which no member can be rolled back."""
+    is_founder: bool = False
+    """From a node: its incarnation was bootstrapped, so no earlier one may have existed."""
 
     def __repr__(self) -> str:
         return f"Hello({self._replace(access_key=self.access_key and '***')._asdict()})"

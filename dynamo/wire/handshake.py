@@ -135,6 +135,7 @@ def _decode(body: bytes) -> Hello | Refusal:
         epoch=_read_number(fields, "epoch") if "epoch" in fields else 0,
         votes=fields.get("votes") is True,
         learns=fields.get("learns") is True,
+        is_founder=fields.get("is_founder") is True,
         expects=_read_optional(fields, "expects", _Text),
         address=_read_optional(fields, "address", _Address),
         members=_read_optional(fields, "members", tuple[tuple[_Text, _Address], ...]),

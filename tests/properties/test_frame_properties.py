@@ -44,6 +44,7 @@ hellos = st.builds(
     epoch=st.integers(0, 1 << 62),
     mark=st.none() | st.tuples(st.integers(0, 1 << 62), st.integers(0, 1 << 62)),
     learns=st.booleans(),
+    is_founder=st.booleans(),
     boot_history=st.lists(st.integers(0, 1 << 62), max_size=4).map(tuple),
     expects=st.text(max_size=40),
     address=st.none() | addresses,

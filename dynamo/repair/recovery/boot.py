@@ -27,6 +27,8 @@ BOOT_HISTORY = "boot history"
 """Meta name of the incarnation and the numbers of its most recent starts."""
 ROLLED_BACK = "rolled back"
 """Set when a peer reports that this disk was rolled back."""
+FOUNDER = "founding incarnation"
+"""The incarnation whose empty store counted as complete, if there was one."""
 
 FORGOT = "dropped records"
 """Set when the node has issued dots that are not in its records, because it dropped a partition or
@@ -60,6 +62,7 @@ class Boot(NamedTuple):
     """Numbers of this incarnation's earlier starts, oldest first. It may have gaps."""
     image: frozenset[PartitionId] | None = None
     """After a rollback without damage: the partitions that the disk had in full."""
+    is_founding: bool = False
 
     @property
     def number(self) -> int:
@@ -74,6 +77,7 @@ class Boot(NamedTuple):
         image = self.image
         return {
             **({} if image is None else {REVERTED: encode_reverted(self.incarnation, image)}),
+            **({FOUNDER: self.incarnation.encode()} if self.is_founding else {}),
             IDENTITY: identity,
             MISSING: missing,
             ROLLED_BACK: b"",
@@ -87,7 +91,7 @@ def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_
     """Choose the identity for this run; see the module's table."""
     incarnation, boot_count, unclean = decode_identity(disk.identity)
     if disk.fresh and bootstrap:
-        return Boot(_new_incarnation(wall_ms), 1, 0, frozenset(), wall_ms)
+        return Boot(_new_incarnation(wall_ms), 1, 0, frozenset(), wall_ms, is_founding=True)
     missing = decode_partitions(disk.missing or b"")
     if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
         image = frozenset(owned) - missing if disk.rolled_back and not disk.damaged else None
@@ -120,6 +124,14 @@ def read_boot_history(get_meta: Callable[[str], bytes | None]) -> bytes | None:
         return get_meta(BOOT_HISTORY)
     except CorruptData:
         return None
+
+
+def is_founder(get_meta: Callable[[str], bytes | None], incarnation: str) -> bool:
+    """Return whether this incarnation was bootstrapped. Corrupt metadata counts as no."""
+    try:
+        return get_meta(FOUNDER) == incarnation.encode()
+    except CorruptData:
+        return False
 
 
 def _decode_history(data: bytes | None, incarnation: str) -> tuple[int, ...]:

@@ -161,7 +161,7 @@ def _serve_once(serving: Coroutine[Any, Any, None], *, bootstrap: bool = False) 
             return None
         # A supervisor would repeat the flag, and a node without a disk would be a founder again.
         if bootstrap and isinstance(cause, RolledBack):
-            log.warning("restarting without --bootstrap, to rebuild from the existing cluster")
+            log.warning("restarting without --bootstrap", reason=str(cause))
             return None
         if not isinstance(cause, DynamoError | OSError):
             raise

@@ -6,6 +6,7 @@ import pytest
 from drivers.table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong
 from simulated_table import run_on_table
 
+from dynamo.repair.recovery.lineage import ANCESTORS_MAX
 from dynamo_client import Unavailable
 
 pytestmark = pytest.mark.slow
@@ -54,3 +55,27 @@ def test_a_node_with_workers(kind, seed):
         assert await table.client.get("key") == ["value"]
 
     run_on_table(kind, scenario, seed=seed, workers=2)
+
+
+def test_a_first_contact_that_never_knew_the_lost_disk():
+    async def scenario(table):
+        machines = table.machines
+        others = [name for name in machines if name not in ("n2", "n3")]
+        machines["n2"].lose_disk()
+        machines["n3"].lose_disk()
+        machines["n3"].start()
+        await table.simulation.passing(2000)
+        await table.kill(*others)
+        machines["n2"].bootstrap_again()
+        await table.simulation.passing(2000)
+        await table.kill("n2")
+        machines["n2"].start()
+        await table.simulation.passing(2000)
+        bootstrapped = machines["n2"].process.boot
+        assert not bootstrapped.missing
+        for name in others:
+            machines[name].start()
+        await table.simulation.passing(5000)
+        assert machines["n2"].process.boot.incarnation != bootstrapped.incarnation
+
+    run_on_table(Sibling, scenario, nodes=ANCESTORS_MAX + 1, partitions=16)

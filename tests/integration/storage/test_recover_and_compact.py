@@ -83,12 +83,14 @@ async def test_recover_and_repair_work_across_regions(tmp_path: Path) -> None:
     assert find_nodes_with(tmp_path, b"canary") == {"eu1", "eu2"}
 
 
-async def test_a_recovered_founder_is_not_taken_for_bootstrapped_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("starts", [0, 1])
+async def test_a_recovered_founder_serves_at_once(tmp_path: Path, starts: int) -> None:
     cluster = Cluster(tmp_path, 2)
     await cluster.fill()
     cluster.move_aside("n2")
-    async with running_node(cluster.local.config, "n2", bootstrap=False):
-        pass
+    for _ in range(starts):
+        async with running_node(cluster.local.config, "n2", bootstrap=False):
+            pass
     assert run_command("recover", tmp_path / "n2") == 0
     async with cluster.running() as db:
         assert (await db.strong("accounts").get("alice")).value == 100
