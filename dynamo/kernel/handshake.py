@@ -199,7 +199,8 @@ class Handshake:
             self._store.put_meta(ROLLED_BACK, b"1")
             problem = f"{me}'s disk was rolled back: {name} has seen a later state of it"
             if lineage.knows_other_disk(peer, self._me):
-                problem = f"{me}'s disk was rolled back or bootstrapped again: {name} knows another"
+                problem = f"{me}'s disk was rolled back or bootstrapped again"
+                problem += f": {name} knows another disk of {me}"
             return RolledBack(f"{problem}; restart the node to rebuild from its peers")
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot

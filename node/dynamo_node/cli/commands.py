@@ -50,7 +50,8 @@ Bootstrap = Annotated[
     bool,
     typer.Option(
         "--bootstrap",
-        help="Start a new cluster: treat an empty directory as complete. "
+        help="Start a new cluster: treat an empty directory as complete, unless a peer knows an "
+        "earlier disk of this node. "
         "Without this flag, an empty node first rebuilds from its peers.",
     ),
 ]
