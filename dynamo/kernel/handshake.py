@@ -195,12 +195,8 @@ class Handshake:
             return Refused(f"{name} is not another member of this cluster", epoch)
         if why := self.explain_refusal(peer, now_ms):
             return Refused(why)
-        if (peer.boot_remembered or 0) > self._me.boot or core.marks.is_rolled_back(peer.mark):
+        if problem := self._explain_own_rollback(peer):
             self._store.put_meta(ROLLED_BACK, b"1")
-            problem = f"{me}'s disk was rolled back: {name} has seen a later state of it"
-            if lineage.knows_other_disk(peer, self._me):
-                problem = f"{me}'s disk was rolled back or bootstrapped again"
-                problem += f": {name} knows another disk of {me}"
             return RolledBack(f"{problem}; restart the node to rebuild from its peers")
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot
@@ -298,6 +294,19 @@ class Handshake:
         ancestors = self._core.archive.ancestors
         if (merged := lineage.merge_ancestors(ancestors, peer.ancestors)) != ancestors:
             self._save_ancestors(merged)
+
+    def _explain_own_rollback(self, peer: Hello) -> str:
+        """A peer of an earlier release reports no bootstrapped disk, so a founder checks too."""
+        me, marks = self._me.name, self._core.marks
+        is_replaced = lineage.knows_other_disk(peer, self._me)
+        if is_replaced and self._me.is_founder and self._is_at_known_address(peer):
+            return (
+                f"{me}'s disk was rolled back or bootstrapped again: "
+                f"{peer.name} knows another disk of {me}"
+            )
+        if (peer.boot_remembered or 0) > self._me.boot or marks.is_rolled_back(peer.mark):
+            return f"{me}'s disk was rolled back: {peer.name} has seen a later state of it"
+        return ""
 
     def _get_boots(self, peer: Hello) -> KnownBoots:
         return self._boots.get(peer.name) or KnownBoots(peer.incarnation, peer.boot)

@@ -6,6 +6,7 @@ import pytest
 from drivers.table_kinds import EVENTUAL_KINDS, REGISTER_KINDS, GatewayError, Sibling, Strong
 from simulated_table import run_on_table
 
+from dynamo.kernel.handshake import Handshake
 from dynamo.repair.recovery.lineage import ANCESTORS_MAX
 from dynamo_client import Unavailable
 
@@ -38,6 +39,25 @@ def test_an_acknowledged_write_survives(kind, is_alone):
         await table.expect_everywhere(["new"])
 
     run_on_table(kind, scenario)
+
+
+def test_beside_members_that_ignore_the_founder_flag(monkeypatch):
+    async def scenario(table):
+        await lose_one_of_two_copies(table)
+        table.machines["n2"].bootstrap_again()
+        table.machines["n3"].start()
+        await table.simulation.passing(5000)
+        with pytest.raises(Unavailable):
+            await table.client.get("key")
+        await table.start("n1")
+        assert await table.client.get("key") == ["new"]
+
+    def find_as_earlier_release(self, peer):
+        return find(self, peer._replace(is_founder=False))
+
+    find = Handshake.find_later_boot
+    monkeypatch.setattr(Handshake, "find_later_boot", find_as_earlier_release)
+    run_on_table(Strong, scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))
