@@ -298,8 +298,7 @@ class Handshake:
     def _explain_own_rollback(self, peer: Hello) -> str:
         """A peer of an earlier release reports no bootstrapped disk, so a founder checks too."""
         me, marks = self._me.name, self._core.marks
-        is_replaced = lineage.knows_other_disk(peer, self._me)
-        if is_replaced and self._me.is_founder and self._is_at_known_address(peer):
+        if self._me.is_founder and lineage.knows_other_disk(peer, self._me):
             return (
                 f"{me}'s disk was rolled back or bootstrapped again: "
                 f"{peer.name} knows another disk of {me}"
@@ -361,7 +360,7 @@ class Handshake:
         """
         if self._is_at_known_address(peer):
             return ""
-        if peer.boot_remembered is not None or self._core.marks.is_rolled_back(peer.mark):
+        if peer.boot_remembered is not None or self._explain_own_rollback(peer):
             return self._me.name
         is_first = peer.name in self._core.topology.members and peer.name not in self._boots
         for node in (self._me, *(each.hello for each in linked.values())):

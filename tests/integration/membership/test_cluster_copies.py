@@ -187,6 +187,20 @@ async def test_a_separately_founded_node_does_not_pass_for_a_member_that_is_down
         await until(lambda: cluster.node("n1").is_linked("n2"), "n2")
 
 
+async def test_a_bootstrapped_disk_refuses_a_member_at_an_unknown_address(tmp_path: Path) -> None:
+    async with LocalCluster(path=tmp_path, config=PAIR) as cluster:
+        n1, n2 = cluster.config.nodes
+    shutil.rmtree(n2.data)
+    moved = replace(cluster.config, nodes=(replace(n1, port=reserve_port()), n2))
+    async with (
+        assembly.running_node(cluster.config, "n2", bootstrap=True) as again,
+        assembly.running_node(moved, "n1", bootstrap=False),
+    ):
+        await until(lambda: again.handshake.describe_refusal(0) or again.failed.done(), "a dial")
+        assert "with another n2" in again.handshake.describe_refusal(0)
+        assert not again.handshake.list_known_peers()
+
+
 async def test_a_copied_node_does_not_pass_for_a_member_that_is_down(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
