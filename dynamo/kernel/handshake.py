@@ -254,8 +254,8 @@ class Handshake:
         elif copied := self._find_copied(peer, linked):
             problem = f"{subject} is of a copy of this cluster, with another {copied}"
             remedy = (
-                f"; if instead {copied}'s disk was rolled back, put that address in its "
-                "cluster.yml, or start it on an empty directory"
+                f"; if instead {copied}'s disk was rolled back or bootstrapped again, put that "
+                "address in its cluster.yml, or start it on an empty directory without --bootstrap"
             )
         else:
             return ""
