@@ -1,4 +1,4 @@
-# From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.10.0.dev0 .
+# From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.11.0.dev0 .
 
 # As in .python-version: the newest version for which every extra has wheels.
 ARG PYTHON_VERSION=3.14

@@ -7,7 +7,7 @@
 name: dynamo
 
 x-dynamo: &dynamo
-  image: dynamo-kv:0.10.0.dev0
+  image: dynamo-kv:0.11.0.dev0
   # n1 builds it. For an image from a registry, remove every `pull_policy`.
   pull_policy: never
   init: true

@@ -6,7 +6,7 @@
 
 services:
   dynamodb:
-    image: dynamo-kv:0.10.0.dev0
+    image: dynamo-kv:0.11.0.dev0
     pull_policy: never
     init: true
     restart: unless-stopped

@@ -29,7 +29,7 @@ services:
   # Creates what is missing, renews expiring certificates, and gives Prometheus a certificate that has
   # no role.
   secrets:
-    image: dynamo-kv:0.10.0.dev0
+    image: dynamo-kv:0.11.0.dev0
     pull_policy: never
     network_mode: none
     healthcheck: {disable: true}
