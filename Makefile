@@ -17,15 +17,14 @@ endef
 
 # The last release, for upgrade tests and benchmarks.
 RELEASE ?= b7f8a6c
-# The supported versions, newest first. .python-version has the newest for which every extra has wheels.
-PYTHON_VERSIONS := 3.15 3.14
-DEFAULT_VERSION = $(shell cat .python-version)
+# As in .python-version.
+PYTHON_VERSION := 3.15
 # Distributions optimize their build of Python, and pyenv by default does not.
-PYTHONS = /usr/bin/python$(DEFAULT_VERSION) python$(DEFAULT_VERSION) python3 $(PYTHON_VERSIONS:%=python%)
+PYTHONS = /usr/bin/python$(PYTHON_VERSION) python$(PYTHON_VERSION) python3
 PYTHON ?= $(shell for python in $(PYTHONS); do \
     $$python -c "import ensurepip; $(CHECK_VERSION)" 2>/dev/null && echo $$python && exit; done; echo python3)
-CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 14))
-CHECK_VENV = $(BIN)/python -c '$(CHECK_VERSION)' || { echo "make: $(VENV) needs Python 3.14 or later; run make clean."; exit 1; }
+CHECK_VERSION := import sys; sys.exit(sys.version_info < (3, 15))
+CHECK_VENV = $(BIN)/python -c '$(CHECK_VERSION)' || { echo "make: $(VENV) needs Python $(PYTHON_VERSION) or later; run make clean."; exit 1; }
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -79,13 +78,13 @@ $(RUNNABLE) $(SHOP_INSTALLED) $(INSTALLED): pyproject.toml requirements.lock | $
 	    $(PIP_INSTALL) $(LOCKED) 2>$(VENV)/locked.log || { \
 	    if [ -n "$$CI" ]; then cat $(VENV)/locked.log; exit 1; fi; \
 	    echo "The locked versions did not install from wheels ($(VENV)/locked.log); trying others."; \
-	    echo "That may need a C compiler. The supported versions of Python are $(PYTHON_VERSIONS)."; \
+	    echo "That may need a C compiler. The supported version of Python is $(PYTHON_VERSION)."; \
 	    $(PIP_INSTALL) --prefer-binary -e '.[$(EXTRA)]'; }
 	@touch $(RUNNABLE) $(if $(filter dev,$(EXTRA)),$(SHOP_INSTALLED)) $@
 
 $(BIN)/pip:
 	@$(PYTHON) -c '$(CHECK_VERSION)' || { \
-	    echo "make: $(PYTHON) is missing or older than 3.14; choose another: make PYTHON=/path/to/python ..."; exit 1; }
+	    echo "make: $(PYTHON) is missing or older than $(PYTHON_VERSION); choose another: make PYTHON=/path/to/python ..."; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 
 clean:

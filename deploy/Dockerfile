@@ -1,7 +1,7 @@
 # From the repository's root: docker build -f deploy/Dockerfile -t dynamo-kv:0.11.0.dev0 .
 
-# As in .python-version: the newest version for which every extra has wheels.
-ARG PYTHON_VERSION=3.14
+# As in .python-version.
+ARG PYTHON_VERSION=3.15
 # Other bases must be Debian or derived from it, and have the same Python at the same path.
 ARG BUILD_BASE=docker.io/library/python:${PYTHON_VERSION}-bookworm
 ARG RUNTIME_BASE=docker.io/library/python:${PYTHON_VERSION}-slim-bookworm

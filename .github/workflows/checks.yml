@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
-      image: python:3.14-bookworm
+      image: python:3.15-bookworm
       # The tests create network namespaces and mount small disks.
       options: --init --privileged
     steps:

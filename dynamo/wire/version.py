@@ -18,6 +18,6 @@ def installed_version() -> str:
 
 
 def version_of(program: str) -> str:
-    """Return a line such as `dynamo 0.2.0 (protocol 10, compiled core, CPython 3.14.8)`."""
+    """Return a line such as `dynamo 0.2.0 (protocol 10, compiled core, CPython 3.15.1)`."""
     python = f"{platform.python_implementation()} {platform.python_version()}"
     return f"{program} {installed_version()} (protocol {PROTOCOL_MAX}, {BUILD} core, {python})"

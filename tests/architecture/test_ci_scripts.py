@@ -50,6 +50,21 @@ def test_a_missing_program_is_named_by_its_package() -> None:
     assert (done.returncode, done.stderr.split(":")[-1].split()) == (1, ["its-package"])
 
 
+@pytest.mark.parametrize(("major", "status"), [(18, 1), (26, 0)])
+def test_an_old_nodejs_is_refused(tmp_path: Path, major: int, status: int) -> None:
+    programs = {
+        "node": f'[ {major} -ge "$(echo "$2" | grep -o "< [0-9]*" | cut -c 3-)" ]',
+        "npm": "",
+        "micromamba": "",  # installs nothing
+    }
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "XDG_CACHE_HOME": str(tmp_path)}
+    done = run("sh", "-c", ". .ci/programs.sh; install_nodejs", cwd=ROOT, **variables)
+    assert done.returncode == status, done.stderr
+
+
 @pytest.mark.parametrize("failing", ["test-all", "sim", "nothing"])
 def test_the_nightly_run_goes_on_after_a_failed_stage(tmp_path: Path, failing: str) -> None:
     make = tmp_path / "make"
@@ -58,7 +73,7 @@ def test_the_nightly_run_goes_on_after_a_failed_stage(tmp_path: Path, failing: s
     path, stages = f"{tmp_path}:{os.environ['PATH']}", ("tests", "seeds")
     done = run(ROOT / ".ci/nightly", *stages, cwd=tmp_path, PATH=path, FIRST="7", MINUTES="2")
     assert done.stdout.splitlines() == [
-        "--keep-going test-all newest test-external",
+        "--keep-going test-all test-external",
         "sim FIRST=7 MINUTES=2",
     ]
     assert done.returncode == (failing != "nothing")

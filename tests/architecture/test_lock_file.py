@@ -14,14 +14,14 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).parents[2]
-PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+PROJECT = PYPROJECT["project"]
 LOCKED = {
     canonicalize_name(name): version
     for line in (ROOT / "requirements.lock").read_text().split()
     for name, version in [line.split("==")]
 }
-# The lock is resolved for the oldest supported Python.
-PLATFORM = {"python_version": "3.14", "python_full_version": "3.14.0", "sys_platform": "linux"}
+PLATFORM = {"python_version": "3.15", "python_full_version": "3.15.0", "sys_platform": "linux"}
 
 
 def find_gaps(requirements: Iterable[str], locked: dict[str, str]) -> Iterator[str]:
@@ -50,7 +50,7 @@ def list_requirements(name: str, version: str) -> list[str]:
 
 @pytest.mark.slow
 def test_the_lock_covers_every_extra():
-    extras = PROJECT["optional-dependencies"].values()
+    extras = [*PROJECT["optional-dependencies"].values(), *PYPROJECT["dependency-groups"].values()]
     required = [*PROJECT["dependencies"], *(line for extra in extras for line in extra)]
     assert list(find_gaps(required, LOCKED)) == []
 

@@ -59,7 +59,7 @@ PACKAGES = {
     "dynamodb": ["dynamo_ddb"],
     "embedded": ["dynamo_node.embedded"],
     "examples": ["dynamo_pytest"],
-    "fuzz": ["atheris"],
+    "fuzz": [],
     "ion": ["dynamo_ddb"],
     "node": ["dynamo", "dynamo_node", "dynamo_protos"],
     "parquet": ["dynamo_client"],
@@ -69,7 +69,8 @@ PACKAGES = {
     "tracing": ["dynamo_client"],
     "xlsx": ["dynamo_client"],
 }
-"""What each extra must be able to import. The other tests are the test of `dev`."""
+"""What each extra must be able to import. The other tests are the test of `dev`, and `make fuzz`
+is that of `fuzz`, which is empty on this Python."""
 CLIENT_PROGRAM = """
 import sys
 from dynamo_client import sync, sync_backups
@@ -192,7 +193,7 @@ def test_the_wheel_has_every_file_of_its_packages(site: Path) -> None:
 @pytest.mark.rotating(2)
 @pytest.mark.parametrize(
     "extra",
-    [pytest.param(each, marks=DOWNLOADS if each in ("fuzz", "peers") else ()) for each in PACKAGES],
+    [pytest.param(each, marks=DOWNLOADS if each == "peers" else ()) for each in PACKAGES],
     ids=lambda extra: extra or "none",
 )
 def test_an_extra_alone_imports_its_modules(install: Install, extra: str) -> None:

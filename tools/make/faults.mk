@@ -16,12 +16,17 @@ sim: $(INSTALLED)
 
 # Coverage-guided fuzzing of the handshake, the frames, a node's connection and the DynamoDB parsers, in one process.
 FUZZ_SECONDS ?= 30
-fuzz: $(INSTALLED)
-	$(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock -e '.[dev,fuzz]'
+# atheris rewrites bytecode, and refuses Python 3.15.
+FUZZ_PYTHON ?= python3.14
+FUZZ_VENV := build/fuzz-venv
+fuzz:
+	[ -x $(FUZZ_VENV)/bin/pip ] || $(FUZZ_PYTHON) -m venv $(FUZZ_VENV)
+	$(FUZZ_VENV)/bin/pip install --quiet --no-compile --disable-pip-version-check --ignore-requires-python $(LOCKED_WHEELS) \
+	    -e '.[dynamodb,fuzz,tracing]'
 	for target in handshake frames connection; do \
-	    $(BIN)/python tests/fuzz/run_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
+	    $(FUZZ_VENV)/bin/python tests/fuzz/run_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
 	for target in value expression partiql; do \
-	    $(BIN)/python tests/fuzz/run_ddb_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
+	    $(FUZZ_VENV)/bin/python tests/fuzz/run_ddb_fuzzer.py $$target build/fuzz/$$target -max_total_time=$(FUZZ_SECONDS) || exit; done
 
 # The shop's services in virtual time, 2,000 schedules; docs/internals/shop-testing.md. Fewer: SEEDS=100; one: SEED=42.
 sim-shop: SEEDS = 2000

@@ -1,10 +1,6 @@
 # The test stages. docs/internals/testing.md describes the main targets.
 
 LOWEST := build/lowest
-# The newest supported Python has an environment of its own.
-NEWEST_PYTHON ?= python$(firstword $(PYTHON_VERSIONS))
-NEWEST := build/newest
-ON_NEWEST := --no-print-directory VENV=$(NEWEST) BUILDS=.compiled/newest
 COMPILED_TESTED := tests/unit/dynamo tests/unit/dynamo_client tests/unit/dynamo_ddb tests/guarantees/scenarios \
     $(addprefix tests/,properties/test_kernel_fuzz.py guarantees/durability/test_killed_processes.py guarantees/known_outcomes/test_outcome_resolution.py)
 CLIENT_TESTED := tests/unit/dynamo_client tests/unit/dynamo/test_compiled_core.py tests/integration/client/test_suspended_client.py
@@ -22,11 +18,10 @@ ROTATED_SEED = $(shell echo '$(patsubst all,$(COMMIT),$(ROTATION))' | cksum | cu
 WORKERS := $(or $(WORKERS),$(shell getconf _NPROCESSORS_ONLN | awk '{ print $$1 < 2 ? $$1 : 2 }'))
 UPGRADE = tests/upgrade/test_rolling_upgrade.py::test_upgrade_roll_back_and_finalize_without_a_failed_operation
 HAS_RELEASE = $(shell git cat-file -e '$(RELEASE)^{commit}' 2>/dev/null && echo yes)
-HAS_NEWEST = $(shell $(NEWEST_PYTHON) -c 'print("yes")' 2>/dev/null)
 FAST := tests/architecture tests/guarantees $(addprefix tests/unit/,dynamo dynamo_client dynamo_node)
 # Runs a stage, and prints how long it took.
 TIMED = bash -c 'echo "$$0: started"; "$$@"; status=$$?; echo "$$0: took $$SECONDS s"; \
-    [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $(patsubst newest,on-newest,$@) ROTATION=$(ROTATION)"; exit $$status' $@
+    [ $$status = 0 ] || echo "$$0: failed; repeat it with: make $@ ROTATION=$(ROTATION)"; exit $$status' $@
 # Runs targets one after another, and prints their total time.
 IN_TURN = $(TIMED) $(MAKE) --no-print-directory -j 1
 PYTEST_STAGE = -q -n $(WORKERS) --dist worksteal --rotation $(ROTATION) --junit-xml build/reports/$@.xml
@@ -37,11 +32,11 @@ PYTEST_COMPILED = DYNAMO_COMPILED=1 PYTHONPATH=$(CURDIR)/$(TESTED) $(TIMED) $(BI
 unexport PYTHONDONTWRITEBYTECODE
 
 # tests/support/plugins/stages.py assigns each test to one of these.
-STAGES := short-virtual short-real virtual real newest processes operations long-virtual long-real exclusive
+STAGES := short-virtual short-real virtual real processes operations long-virtual long-real exclusive
 
-.PHONY: test test-ci test-all test-rest static test-system test-operations test-long test-fast $(STAGES) on-newest \
-    upgrade new-seeds drills test-external test-upgrade test-lowest test-newest quick test-newest-compiled compiled-client \
-    check-wheels check tidy types compiler test-compiled
+.PHONY: test test-ci test-all test-rest static test-system test-operations test-long test-fast $(STAGES) \
+    upgrade new-seeds drills test-external test-upgrade test-lowest compiled-client \
+    check-wheels check tidy types compiler source-builds test-compiled
 
 test:
 	+@$(IN_TURN) tidy short-virtual short-real
@@ -54,11 +49,11 @@ test-all:
 	+@$(IN_TURN) test-ci upgrade test-long new-seeds drills
 
 test-rest:
-	@$(MAKE) --no-print-directory -j 1 static virtual real on-newest
+	@$(MAKE) --no-print-directory -j 1 source-builds static virtual real
 
 # These have no deadlines, so they run side by side.
 static: $(INSTALLED)
-	@$(MAKE) --no-print-directory -j $(WORKERS) types docs $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
+	@$(MAKE) --no-print-directory -j $(WORKERS) types docs
 
 test-system: compiler
 	@$(MAKE) --no-print-directory processes
@@ -77,10 +72,6 @@ exclusive: override WORKERS := 0
 exclusive: SELECTION = $(if $(filter all,$(ROTATION)),,--deselect $(UPGRADE))
 $(STAGES): $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) --stage $@ $(SELECTION)
-
-on-newest: $(if $(HAS_NEWEST),$(NEWEST)/.prepared)
-	@[ -n "$(HAS_NEWEST)" ] || echo "$(NEWEST_PYTHON) is missing, so the stage newest runs on the Python of $(VENV)."
-	@$(MAKE) $(if $(HAS_NEWEST),$(ON_NEWEST),--no-print-directory) newest
 
 upgrade: $(INSTALLED)
 	@$(if $(HAS_RELEASE),$(TIMED) $(BIN)/pytest -q '$(UPGRADE)[$(RELEASE)]',echo "Skipped: the rolling upgrade needs the commit $(RELEASE); use a full clone.")
@@ -110,38 +101,19 @@ test-lowest:
 	$(LOWEST)/bin/uv pip install --quiet --python $(LOWEST) --overrides $(LOWEST)/versions.txt -r pyproject.toml --extra dev
 	$(LOWEST)/bin/pytest -q -m 'not long' -n 2 -W ignore::DeprecationWarning -W ignore::PendingDeprecationWarning $(LOWEST_TESTED)
 
-$(NEWEST)/.prepared: EXTRA := dev
-$(NEWEST)/.prepared: pyproject.toml requirements.lock
-	[ -x $(NEWEST)/bin/pip ] || $(NEWEST_PYTHON) -m venv $(NEWEST)
-	$(NEWEST)/bin/pip install --quiet --disable-pip-version-check uv
-	$(NEWEST)/bin/uv pip install --quiet --python $(NEWEST) $(LOCKED)
-	@touch $(NEWEST)/.installed $@
-
-# The quick tests on the newest Python. The architecture tests only read the source.
-test-newest: $(NEWEST)/.prepared
-	@$(MAKE) $(ON_NEWEST) quick
-
-quick: $(INSTALLED)
-	@$(TIMED) $(BIN)/pytest $(PYTEST_STAGE) -m 'not (slow or long or integration)' $(filter-out tests/architecture,$(FAST))
-
 # The client's tests on the build that production runs. Warnings are errors, in child processes too.
-test-newest-compiled: $(NEWEST)/.prepared
-	@$(MAKE) $(ON_NEWEST) compiled-client
-
 compiled-client: $(TESTED)/.built
 	@PYTHONWARNINGS=error $(PYTEST_COMPILED) -m 'not long' $(CLIENT_TESTED)
 
-# Resolves what `make test` installs, from wheels only, for each platform. On a newer Python than the default,
-# only the store and its tools need wheels.
+# Resolves what `make test` installs, from wheels only, for each platform.
 PLATFORMS := x86_64-manylinux_2_28 aarch64-manylinux_2_28 aarch64-apple-darwin
 check-wheels: | $(BIN)/pip
 	@$(PIP_INSTALL) uv
-	@status=0; for version in $(PYTHON_VERSIONS); do for platform in $(PLATFORMS); do \
-	    echo "$@: Python $$version on $$platform"; \
-	    if [ $$version = $(DEFAULT_VERSION) ]; then extra=dev; else extra=bench; fi; \
-	    $(BIN)/uv pip compile --quiet --python $(BIN)/python --python-version $$version --python-platform $$platform \
-	        $(LOCKED_WHEELS) --extra $$extra pyproject.toml >/dev/null || status=1; \
-	    done; done; exit $$status
+	@status=0; for platform in $(PLATFORMS); do \
+	    echo "$@: Python $(PYTHON_VERSION) on $$platform"; \
+	    $(BIN)/uv pip compile --quiet --python $(BIN)/python --python-version $(PYTHON_VERSION) --python-platform $$platform \
+	        $(LOCKED_WHEELS) --extra dev pyproject.toml >/dev/null || status=1; \
+	    done; exit $$status
 
 check: tidy types
 
@@ -152,10 +124,16 @@ tidy: $(INSTALLED)
 types: $(INSTALLED)
 	@$(TIMED) $(BIN)/mypy --num-workers $(WORKERS)
 
-# CI installs a C compiler.
+# amazon.ion needs a C++ compiler too. CI installs both.
+HAS_COMPILERS = { $(HAS_COMPILER) && command -v c++ >/dev/null; }
 compiler: $(INSTALLED)
-	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! $(HAS_COMPILER) && command -v apt-get >/dev/null; then \
-	    apt-get update -q && apt-get install -qy --no-install-recommends gcc libc6-dev; fi
+	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! $(HAS_COMPILERS) && command -v apt-get >/dev/null; then \
+	    apt-get update -q && apt-get install -qy --no-install-recommends gcc g++ libc6-dev; fi
+
+# The libraries that have no wheel. Without a compiler their tests are skipped, except in CI.
+source-builds: compiler
+	@if [ -n "$$CI" ] || $(HAS_COMPILERS); then $(PIP_INSTALL) -c requirements.lock --group source-builds; \
+	    else echo "No C and C++ compilers or no Python headers: the tests of Ion and HdrHistogram will be skipped."; fi
 
 # The core's own tests, against the wheel instead of the source.
 test-compiled: $(TESTED)/.built

@@ -17,7 +17,7 @@ RELEASE = re.search(r"(?m)^RELEASE \?= (\w+)", (ROOT / "Makefile").read_text())[
 SHORT_STAGES = ("short-virtual", "short-real")
 STAGES = (
     *SHORT_STAGES,  # `make test`
-    *("virtual", "real", "newest", "processes", "operations"),  # the rest of `.ci/run`
+    *("virtual", "real", "processes", "operations"),  # the rest of `.ci/run`
     *("long-virtual", "long-real", "exclusive"),  # the rest of `make test-all`
     "external",
 )
@@ -60,8 +60,6 @@ OPERATIONS = {
     "tests/integration/node/test_workers.py": "test_a_node_runs_restarts_and_resizes_its_workers",
 }
 """The `long` tests that every change must pass."""
-NEWEST_FOLDERS = ("tests/unit/dynamo_client/", "tests/unit/dynamo_node/")
-"""Their slow tests are the stage `newest`, which runs on the newest Python."""
 OWN_MARKERS = {"processes": "integration", "exclusive": "exclusive"}
 """Stages that import only the modules which name their marker. In tests/deploy, a helper does."""
 SHORT_SUITE_NOTE = (
@@ -92,7 +90,7 @@ def find_stage(item):
         return f"short-{kind}"
     if "integration" in marks:
         return "processes"
-    return "newest" if path.startswith(NEWEST_FOLDERS) else kind
+    return kind
 
 
 def may_have_tests(stage, path):
@@ -102,8 +100,8 @@ def may_have_tests(stage, path):
     if stage.startswith("short"):
         is_quick = path.startswith(QUICK_FOLDERS) and is_virtual == (stage == "short-virtual")
         return is_quick or path in SAMPLES
-    if stage in ("real", "newest"):
-        return not is_virtual and path.startswith(NEWEST_FOLDERS) == (stage == "newest")
+    if stage == "real":
+        return not is_virtual
     return stage != "operations" or path in OPERATIONS
 
 

@@ -1,7 +1,4 @@
-"""The fast paths work on any build of Python, and `dynamo doctor` names an inactive one.
-
-The slow tests of this folder run on the newest Python, which in CI is a portable build.
-"""
+"""The fast paths work on any build of Python, and `dynamo doctor` names an inactive one."""
 
 import errno
 import json
