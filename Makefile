@@ -16,7 +16,7 @@ The other targets are in tools/make; see docs/internals/testing.md.
 endef
 
 # The last release, for upgrade tests and benchmarks.
-RELEASE ?= b7f8a6c
+RELEASE ?= 06d3289
 # As in .python-version.
 PYTHON_VERSION := 3.15
 # Distributions optimize their build of Python, and pyenv by default does not.

@@ -17,6 +17,12 @@ PIPE 1-2,Wide pipe,One to two inches,Wide,home,6.00,,9,active,,
 vase,Vase,Not for sale yet,Draft,home,15.00,,5,draft,,
 """
 """The SKUs of the pipes give the same id. The vase has only an import record."""
+CATALOG_WITH_PATHS = """\
+sku,name,category,price,stock
+belt,Belt,Men > Sale,20.00,5
+watch,Watch,"Men > Watches, Women > Sale",50.00,5
+"""
+"""Both are in `Men` and in `Sale`. Only its stored paths keep the watch out of `Men > Sale`."""
 PROMOTIONS: dict[str, dict[str, Any]] = {
     "SHIP": {"kind": "free_shipping", "max_redemptions": 5},
     "BASIC": {
@@ -33,6 +39,7 @@ PROMOTIONS: dict[str, dict[str, Any]] = {
         "categories_confirmed": True,
         "countries": ["EU"],
     },
+    "MEN": {"kind": "percentage", "percent": "50", "categories": ["Men > Sale"]},
     "FIVE": {"kind": "amount", "amount": dollars("5.00"), "max_per_user": 1},
     "PAIR": {"kind": "buy_x_get_y", "buy_quantity": 1, "free_quantity": 1, "product_ids": ["lamp"]},
 }
@@ -60,6 +67,7 @@ def buy_basket(user: RestClient, key: str, codes: list[str]) -> str:
 def write_imported(deployment: Deployment) -> dict[str, str]:
     """Return the ids of ORDERS."""
     import_products(deployment, CATALOG)
+    import_products(deployment, CATALOG_WITH_PATHS)
     with RestClient(deployment, "staff") as staff:
         staff("POST /api/auth/register", **staff.credentials, name="Zoë")
         address = f"--address={deployment.address('serve')}"

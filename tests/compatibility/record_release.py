@@ -17,6 +17,7 @@ from typing import Any
 import changing_sample
 import forced_sample
 import outage_sample
+import partial_sample
 import rewound_sample
 import shared_sample
 import shrunk_sample
@@ -391,6 +392,22 @@ def record_shrunk(work: Path, output: Path) -> None:
     archive(work, output / "shrunk.tar.xz", "data")
 
 
+def record_partial(work: Path, output: Path) -> None:
+    """Archive five killed nodes that have tables with a PR and receipts of puts, and a snapshot."""
+    with Deployment(work, partial_sample.NODES, START_S, PORT) as deployment:
+        deployment.start_nodes(bootstrap=True)
+        versions = []
+        for _ in range(partial_sample.WRITERS):
+            with deployment.connect() as db:
+                versions.append(partial_sample.write_receipt(db))
+        with deployment.connect() as db:
+            partial_sample.write_tables(db)
+            sync_backups.snapshot(db, work / "snapshot")
+        state = {"versions": versions, "stopped_s": deployment.now_s()}
+    (output / "partial-state.json").write_text(json.dumps(state, indent=2) + "\n")
+    archive(work, output / "partial.tar.xz", "data", "snapshot")
+
+
 def archive(work: Path, file: Path, *members: str) -> None:
     for segment in work.glob("*data/**/log-*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
@@ -422,6 +439,7 @@ PARTS = {
     "changing": record_changing,
     "forced": record_forced,
     "shrunk": record_shrunk,
+    "partial": record_partial,
     "interface": record_interface,
 }
 

@@ -15,7 +15,7 @@ from imported_sample import (
     read_products,
 )
 from processes.cluster_process import free_port
-from rest_sample import RestClient, find_changes
+from rest_sample import CARD, RestClient, find_changes
 
 pytestmark = [
     pytest.mark.integration,
@@ -36,6 +36,15 @@ vase is a draft."""
 def count_uses(staff: RestClient) -> dict[str, int]:
     promotions = staff("GET /api/admin/promotions")["promotions"]
     return {each["code"]: each["redemptions"] for each in promotions}
+
+
+def read_discounts(user: RestClient, code: str, *products: str) -> dict[str, str]:
+    """Buy one of each product, and return the discount by product."""
+    for product in products:
+        user("POST /api/cart/items", product_id=product, quantity=1)
+    card = user("POST /api/me/card-tokens", **CARD)["card_token"]
+    order = user(f"GET /api/orders/{user.buy(code, card, promotion_codes=[code])}")
+    return {line["product_id"]: line["discount"]["amount"] for line in order["breakdown"]["lines"]}
 
 
 def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path: Path) -> None:
@@ -73,4 +82,8 @@ def test_an_imported_shop_is_updated_and_sells_as_before(release: Path, tmp_path
             if "reviews" in released:
                 user("PUT /api/products/shirt-S/review", stars=4, title="After a wash")
                 assert user(GROUP_REVIEWS)["rating"]["histogram"] == [0, 1, 0, 1, 0]
+            if "watch" in released["products"]:
+                assert "(path) women > sale" in found["watch"]["categories"]
+                discounts = read_discounts(user, "MEN", "belt", "watch")
+                assert discounts == {"belt": "10.00", "watch": "0.00"}
         assert order["total"] == released["shipped-free"]["total"] != released["plain"]["total"]

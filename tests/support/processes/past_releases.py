@@ -11,6 +11,7 @@ from dynamo.protocol import (
     PROTOCOL_15,
     PROTOCOL_16,
     PROTOCOL_17,
+    PROTOCOL_18,
     PROTOCOL_MIN,
 )
 from dynamo_bench.harness.releases import build_python_command
@@ -26,6 +27,7 @@ RELEASES = {
     "9956933": PROTOCOL_15,
     "c4620ee": PROTOCOL_16,
     "b7f8a6c": PROTOCOL_17,
+    "06d3289": PROTOCOL_18,
 }
 """The protocol by commit."""
 ROOT = Path(__file__).parents[3]

@@ -34,6 +34,7 @@ ADDED_KINDS = {
     15: "122 591 592",
     16: "600 610 620",
     17: "630",
+    18: "640-642 650 660-661",
 }
 """The kinds of message that each released protocol added."""
 _FIRST_PROTOCOL = {
