@@ -36,7 +36,7 @@ nodes:
 # maps) or strong (linearizable).
 tables:
   cart:     {id: 1, n: 3, r: 2, w: 2, conflict_rule: siblings, pr: 0}
-  session:  {id: 2, n: 3, r: 2, w: 2, conflict_rule: lww}
+  session:  {id: 2, n: 3, r: 2, w: 2, conflict_rule: lww, sloppy: false}
   catalog:  {id: 3, n: 3, r: 1, w: 2, conflict_rule: lww}
   document: {id: 7, n: 3, r: 2, w: 2, conflict_rule: crdt}
   ledger:   {id: 8, n: 3, r: 2, w: 2, conflict_rule: strong}

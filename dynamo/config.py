@@ -550,7 +550,7 @@ def builtin(
     majority = _spread_majority(names, nodes) if len(names) > 1 else each
     tables = (
         TableConfig("cart", TableId(1), n, quorum, quorum, "siblings", regions=each, pr=0),
-        TableConfig("session", TableId(2), n, quorum, quorum, "lww", regions=each),
+        TableConfig("session", TableId(2), n, quorum, quorum, "lww", sloppy=False, regions=each),
         TableConfig("catalog", TableId(3), n, 1, quorum, "lww", regions=each),
         TableConfig("document", TableId(7), n, quorum, quorum, "crdt", regions=each),
         TableConfig("ledger", TableId(8), n, quorum, quorum, "strong", regions=majority),

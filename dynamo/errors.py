@@ -247,6 +247,12 @@ class Code(IntEnum):
 UNREACHABLE: Final = "unreachable"
 """A failure's cause for a node to which the coordinator has no link. Clients compare it."""
 
+PARTIAL_MISS: Final = (
+    "too few owners answered to tell that the item is missing; retry when they are back, or call "
+    "the table's `get` or `get_and_touch`, whose result says that it is partial"
+)
+"""The message for a call that cannot report `partial`."""
+
 
 class Failure(NamedTuple):
     """An error as a value, with the quorum counts of the failed request."""

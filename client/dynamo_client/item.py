@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, Generic
 
 from dynamo.codecs.codec import V
-from dynamo.errors import InvalidRequest
+from dynamo.errors import PARTIAL_MISS, Code, Failure, InvalidRequest
 from dynamo_client._requests.ttl import to_datetime
 from dynamo_client.errors import NotFound, Siblings
 
@@ -85,6 +85,13 @@ class Item(Generic[V]):
 
     def __repr__(self) -> str:
         return f"Item(values={self.values!r}, context={self.context!r})"
+
+
+def refuse_partial_miss(item: Item[V]) -> Item[V]:
+    """Return the item to a call that cannot report `partial`. Raises QuorumNotReached."""
+    if item.partial and not item.found:
+        raise Failure(Code.QUORUM_NOT_REACHED, PARTIAL_MISS).error()
+    return item
 
 
 def copy_partial(source: Item[Any], item: Item[V]) -> Item[V]:

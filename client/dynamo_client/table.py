@@ -50,7 +50,7 @@ from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
 from dynamo_client.codecs import RAW, Codec, decode_values, encode_value
 from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.item import Item
+from dynamo_client.item import Item, refuse_partial_miss
 from dynamo_client.memoizing import Memoizing
 from dynamo_client.merging import Merge, MergingDecoder, merge_siblings, read_merged
 from dynamo_client.unsupported import EVENTUAL, explain_missing_calls, refuse_options
@@ -194,7 +194,7 @@ class Table(Memoizing, Generic[V, Current]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `ttl`: the time to live: seconds, a duration such as `"15m"`, `"12h"` or `"30d"`, a
           timedelta or `"never"`; by default the table's TTL. `"keep"` leaves an existing item's
-          expiry unchanged, and costs a read.
+          expiry unchanged, and costs a read, which needs R owners in an `lww` table.
         `session`: a session from `db.session`, whose later reads will see this write.
 
         Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
@@ -208,8 +208,8 @@ class Table(Memoizing, Generic[V, Current]):
             handle = handle._replace(ttl=ttl)
             if ttl == KEEP:
                 time_limit = self._start_deadline(timeout_ms)
-                pr = require_nonzero(handle.pr)
-                found = await self._read_expiry(operations, key, sort_key, None, pr, time_limit)
+                reads = self._for_rewrite(self._handle, keeps_expiry=True, is_pr_given=False)
+                found = await self._read_expiry(operations, reads, key, sort_key, None, time_limit)
                 handle = handle._replace(ttl=ExpiresAt(found._expiry_ms) if found else None)
         return await operations.put(handle, key, sort_key, value, context, w, time_limit)
 
@@ -233,14 +233,15 @@ class Table(Memoizing, Generic[V, Current]):
           you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
-        Raises NotFound for a missing item, and otherwise like `get`.
+        Raises NotFound for a missing item, Unavailable if a partial read finds none, and otherwise
+        like `get`.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
         time_limit = self._time_limit(timeout_ms)
         handle = self._handle if pr is None else self._with_pr(self._handle, r, pr)
-        found = await self._read_expiry(self._operations, key, sort_key, r, handle.pr, time_limit)
-        return found.expires_at
+        found = await self._read_expiry(self._operations, handle, key, sort_key, r, time_limit)
+        return refuse_partial_miss(found).expires_at
 
     async def touch(
         self,
@@ -257,7 +258,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
         An expired item is never revived. But if too few owners are reachable and PR is below R,
-        fallback nodes store the extension, and reads can miss it until they have delivered it.
+        fallback nodes store the extension, and reads can miss it until they have delivered it. If
+        such a partial read finds nothing, the call raises Unavailable.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
@@ -339,7 +341,7 @@ class Table(Memoizing, Generic[V, Current]):
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context.
 
-        Deleting a missing item writes nothing. Except in an `lww` table, the read needs an owner or
+        Deleting a missing item is no error. Except in an `lww` table, the read needs an owner or
         a hint even at `pr=0`, and values that it misses survive. Raises like `put`.
 
         `key`: the partition key, as str or bytes.
@@ -376,8 +378,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Replace an item's siblings with `fn(siblings)` and return the written item.
 
         This is not compare-and-set: concurrent updates leave siblings for the next one to merge.
-        An update that meets the sibling limit starts again. In an `lww` table, or with
-        `ttl="keep"`, the read needs an owner or a hint even at `pr=0`.
+        An update that meets the sibling limit starts again. In an `lww` table, it needs R and W
+        owners unless you pass `pr`. There, and with `ttl="keep"`, `pr=0` counts as 1.
 
         If the write fails, the client library calls `fn` again only if it is certain that the write
         was not applied. If the outcome is unknown, the library resends the same write until the
@@ -408,8 +410,7 @@ class Table(Memoizing, Generic[V, Current]):
         time_limit, backoff = self._start_deadline(timeout_ms), Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
         last_failure: Failure | None = None
         reads = self._raw_handle if pr is None else self._with_pr(self._raw_handle, r, pr)
-        if self._is_lww or ttl == KEEP:  # The write would replace what the read did not see.
-            reads = reads._replace(pr=require_nonzero(reads.pr))
+        reads = self._for_rewrite(reads, keeps_expiry=ttl == KEEP, is_pr_given=pr is not None)
         while True:
             try:
                 return await self._update_once(reads, key, sort_key, fn, r, w, time_limit, ttl)
@@ -805,17 +806,32 @@ class Table(Memoizing, Generic[V, Current]):
         """Return whether a tombstone would change anything.
 
         An emptied document keeps its expiry until it is deleted. Under `lww`, a tombstone also
-        beats the earlier values that a partial read has missed.
+        beats the earlier values that a partial read has missed, and a value that has expired here
+        but was touched elsewhere. An earlier tombstone may be on only one owner.
         """
         if found.found or (self._is_lww and found.partial):
             return True
-        return self._documents and covers_values(found.context)
+        return (self._is_lww or self._documents) and covers_values(found.context)
 
     def _with_pr(self, handle: TableHandle, r: object, pr: object) -> TableHandle:
         """Return a handle with a caller's `pr`. Raises InvalidQuorum."""
         table = self._operations.place(handle.table, b"-", b"").table
         is_strict = handle.strict or handle.blocking_repair is not False
         return handle._replace(pr=parse_pr(table, r, pr, is_strict=is_strict))
+
+    def _for_rewrite(
+        self, handle: TableHandle, *, keeps_expiry: bool, is_pr_given: bool
+    ) -> TableHandle:
+        """Return the handle for a read on whose result a write depends.
+
+        Under `lww`, that write also replaces what the read has missed. Not even a hint may then
+        answer for an owner, unless the caller has chosen a PR.
+        """
+        if self._is_lww and not is_pr_given:
+            return handle._replace(strict=True, pr=PR_AS_R)
+        if self._is_lww or keeps_expiry:
+            return handle._replace(pr=require_nonzero(handle.pr))
+        return handle
 
     @cached_property
     def _delete_handle(self) -> TableHandle:
@@ -919,8 +935,8 @@ class Table(Memoizing, Generic[V, Current]):
     ) -> Item:
         operations, codec = self._operations, begin_update(self._handle.codec)
         reported = [NOT_REPORTED]
-        id, strict = self._handle.table, self._handle.strict
-        handle = TableHandle(id, codec, strict, ttl=ttl, on_written=reported.append)
+        # A strict read is followed by a strict write, or the next update could miss it.
+        handle = TableHandle(reads.table, codec, reads.strict, ttl=ttl, on_written=reported.append)
         # Decoded here, because a session may read stale values first.
         found = await operations.get(reads, key, sort_key, r, time_limit)
         found.values = decode_values(codec, found.values)
@@ -974,14 +990,14 @@ class Table(Memoizing, Generic[V, Current]):
     async def _read_expiry(
         self,
         operations: ItemOperations,
+        handle: TableHandle,
         key: Key,
         sort_key: Key,
         r: int | None,
-        pr: int,
         time_limit: TimeLimit,
     ) -> Item:
         """Return an undecoded item that is missing or has its expiry. Raises like `get`."""
-        handle = self._handle._replace(codec=RAW, direct=True, pr=pr)
+        handle = handle._replace(codec=RAW, direct=True)
         found = await operations.get(handle, key, sort_key, r, time_limit)
         if found and not found._expiry_ms:
             raise build_unread_error()

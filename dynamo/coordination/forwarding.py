@@ -4,7 +4,7 @@ Ring-aware clients do not need it, but a gRPC client may contact any node. Forwa
 number and time. If the owner disconnects or times out, a write's outcome is `unknown`.
 
 A request fails early if its owner becomes suspect while another is not, so that the caller has time
-to retry.
+to retry. A get whose response is partial goes to the other owners first.
 
 A counter increment without an idempotency key cannot be retried (design/requests.md#slow-nodes). It
 goes to the first owner that passes a probe. If that one becomes suspect, the others get a marked
@@ -16,6 +16,7 @@ from typing import NamedTuple
 from dynamo.component import Component
 from dynamo.config import TableConfig
 from dynamo.coordination.failures import NO_OWNER, OWNER_SILENT, UNREACHABLE
+from dynamo.coordination.reads.partial_answers import choose_newer
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure
@@ -24,6 +25,7 @@ from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe, FitnessReport
 from dynamo.messages.kv import (
     MERGEABLE_PUT,
+    PARTIAL_GET_RESPONSE,
     PUT,
     Failed,
     Get,
@@ -59,6 +61,9 @@ class _Forward(NamedTuple):
     until_ms: float
     alternatives: tuple[NodeId, ...]
     """The owners that could take a retry."""
+    get: Get | None = None
+    partial: GetResponse | None = None
+    """The best response to `get` so far."""
 
 
 class _Abandoned(NamedTuple):
@@ -146,18 +151,23 @@ class Forwarder(Component):
         id = self.next_id()
         until_ms = now_ms + state.timeout_ms(request.deadline_ms) + GRACE_MS
         others, is_write = tuple(linked[1:]), isinstance(request, Put)
-        self._open[id] = _Forward(source, request.id, linked[0], is_write, now_ms, until_ms, others)
+        get = request if isinstance(request, Get) else None
+        self._open[id] = _Forward(
+            source, request.id, linked[0], is_write, now_ms, until_ms, others, get
+        )
         self._requests.add((source, request.id))
         state.metrics.forwards += 1
         if others and isinstance(request, Put) and self._may_count_twice(request):
             self._increments[id] = _Increment(request, linked)
             return self._probe_next(id, now_ms)
         self._timers.add(now_ms + CHECK_MS, id)
-        forwarded: Message = request._replace(id=id)
-        protocol = state.versions.links.get(linked[0], PROTOCOL_MIN)
+        return self._send(linked[0], request._replace(id=id))
+
+    def _send(self, owner: NodeId, request: Message) -> list[Effect]:
+        protocol = self._state.versions.links.get(owner, PROTOCOL_MIN)
         if protocol < V_PARTIAL_READS:
-            forwarded = downgrade_request(forwarded, protocol)
-        return [Send(linked[0], forwarded)]
+            request = downgrade_request(request, protocol)
+        return [Send(owner, request)]
 
     def next_id(self) -> int:
         """Return an id for a forwarded request. All share it, because `Failed` answers any."""
@@ -174,8 +184,25 @@ class Forwarder(Component):
             self._fit_until_ms[node] = now_ms + FIT_MS
         elif forward.owner != node:
             return []
+        if isinstance(answer, GetResponse) and answer.kind == PARTIAL_GET_RESPONSE:
+            self._open[id] = forward._replace(partial=choose_newer(forward.partial, answer))
+            return self._ask_next_owner(id, now_ms)
+        if isinstance(answer, Failed) and forward.partial is not None:
+            return self._ask_next_owner(id, now_ms)
         self._close(id)
         return [Send(forward.source, answer._replace(id=forward.request_id))]
+
+    def _ask_next_owner(self, id: int, now_ms: float) -> list[Effect]:
+        """Send a get to an owner that has not had it, or else settle for its partial response."""
+        forward = self._open[id]
+        owners = self._state.peers.by_preference(list(forward.alternatives), now_ms)
+        left_ms = int(forward.until_ms - GRACE_MS - now_ms)
+        if forward.get is None or not owners or left_ms <= 0:
+            return self._fail(id, Code.NOT_SERVING)
+        self._open[id] = forward._replace(
+            owner=owners[0], sent_ms=now_ms, alternatives=tuple(owners[1:])
+        )
+        return self._send(owners[0], forward.get._replace(id=id, deadline_ms=left_ms))
 
     def take_report(self, node: NodeId, report: FitnessReport, now_ms: float) -> list[Effect]:
         """Send the increment that waits for this report, if there is one."""
@@ -282,8 +309,11 @@ class Forwarder(Component):
         return forward
 
     def _fail(self, id: int, code: Code) -> list[Effect]:
+        """End with a partial response, if there is one."""
         is_sent = id not in self._increments or self._increments[id].is_sent
         forward = self._close(id)
+        if forward.partial is not None:
+            return [Send(forward.source, forward.partial._replace(id=forward.request_id))]
         causes = ((forward.owner, "link lost or no answer in time"),)
         failure = Failure(code, OWNER_SILENT, causes=causes, unknown=forward.write and is_sent)
         return [Send(forward.source, failed(forward.request_id, failure))]

@@ -38,7 +38,7 @@ class Peers:
     def __init__(self, hedge_ms_min: float, hedge_ms_max: float, hedge_share: float) -> None:
         self.up: set[NodeId] = set()
         self.connected_ms: float | None = None
-        """When this node last went from no link to one."""
+        """When this node last went from no link with another node to one."""
         self.clocks = ClusterTime()
         self.round_trips = RoundTrips()
         self.remote: set[NodeId] = set()

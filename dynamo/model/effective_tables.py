@@ -131,6 +131,11 @@ def get_settings(table: TableConfig) -> dict[str, Any]:
     return {name: getattr(table, name) for name in _FIELD_NAMES[TableConfig]}
 
 
+def get_effective_settings(table: TableConfig) -> dict[str, Any]:
+    """Return the settings that a user sees, and that create a table like this one."""
+    return get_settings(table) | {"pr": table.effective_pr}
+
+
 def get_target(table: TableConfig) -> tuple[tuple[str, int], ...]:
     """Return the regions to which the nodes are to move a table; normally its own."""
     return (isinstance(table, TargetedTable | RegionalTable) and table.target) or table.regions

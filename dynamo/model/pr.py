@@ -33,9 +33,15 @@ def resolve_pr(table: TableConfig, r: int, pr: int) -> int:
     quorum = r or table.r
     if pr >= 0:
         return min(pr, quorum)
-    if r or table.pr is None or pr in (NO_PR, PR_AS_R):
+    setting = table.effective_pr
+    if r or setting is None or pr in (NO_PR, PR_AS_R):
         return quorum
-    return table.pr if pr == TABLE_PR else max(table.pr, 1)
+    return setting if pr == TABLE_PR else max(setting, 1)
+
+
+def insists_on_owners(table: TableConfig, r: int, pr: int) -> bool:
+    """Return whether a request itself asks for R owners, rather than leaving that to its table."""
+    return bool(r) if pr == TABLE_PR else resolve_pr(table, r, pr) == (r or table.r)
 
 
 def require_nonzero(pr: int) -> int:
@@ -59,16 +65,16 @@ def parse_pr(table: TableConfig, r: Any, pr: Any, *, is_strict: bool) -> int:
 
 
 def with_default_pr(table: TableConfig) -> TableConfig:
-    """Return a new table with the default PR, unless it has one."""
-    return replace(table, pr=DEFAULT_PR) if table.pr is None else table
+    """Return a new sloppy table with the default PR, unless it has one."""
+    return replace(table, pr=DEFAULT_PR) if table.pr is None and table.uses_fallbacks else table
 
 
 def check_given_pr(table: TableConfig, given: Mapping[str, Any]) -> None:
     """Raise ConfigError if the settings that made this table ask for a PR that it cannot have."""
     pr = given.get("pr")
-    if pr is None or pr == table.pr:
+    if pr is None or pr == table.effective_pr:
         return
     path = f"tables.{table.name}.pr"
-    if table.pr is None:
+    if not table.uses_fallbacks:
         raise ConfigError(path, "only a table with sloppy quorums has this setting; omit it")
     raise ConfigError(path, f"PR={pr} is above R={table.r}; lower PR or raise R")

@@ -378,9 +378,7 @@ def founding_schema(tables: Iterable[TableConfig], slots: Slots = ()) -> Schema:
 def revert_table(table: TableConfig, old: TableConfig) -> TableConfig:
     """Return a table with the owners and quorums of `old`, and its other settings unchanged."""
     names = ("n", "r", "w", "regions", "quorum", *(() if old.is_strong else ("sloppy",)))
-    has_pr_followed = replace(table, pr=old.pr).pr == table.pr  # rather than having been altered
-    pr = old.pr if has_pr_followed else table.pr
-    return replace(table, pr=pr, **{name: getattr(old, name) for name in names})
+    return replace(table, **{name: getattr(old, name) for name in names})
 
 
 def with_region(table: TableConfig, region: str) -> TableConfig:

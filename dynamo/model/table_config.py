@@ -97,7 +97,8 @@ class TableConfig:
     """How many of a sloppy read's R answers must come from owners or their hints, at most R.
     Lowering it keeps reads available through more failures, during which they may miss writes. At
     0, an item without a reachable owner may read as missing. A new table gets 1, and one that is
-    older than this setting needs all R until it is altered."""
+    older than this setting needs all R until it is altered. A table keeps its setting while a lower
+    R or `sloppy=false` overrides it."""
 
     def __hash__(self) -> int:
         """Each epoch hashes all tables several times, so this avoids the other fields."""
@@ -110,8 +111,7 @@ class TableConfig:
         if self.is_strong:
             for letter in "rw":
                 object.__setattr__(self, letter, self.n // 2 + 1)
-        if self.pr is not None:  # It follows a change of R or `sloppy`.
-            object.__setattr__(self, "pr", min(self.pr, self.r) if self.uses_fallbacks else None)
+            object.__setattr__(self, "pr", None)
 
     def _apply_regions(self) -> None:
         """Derive N: the replicas of one region, or of all if the table is global."""
@@ -145,9 +145,14 @@ class TableConfig:
         return self.sloppy and not self.is_strong
 
     @property
+    def effective_pr(self) -> int | None:
+        """`pr` as far as the table's other settings let it apply."""
+        return min(self.pr, self.r) if self.pr is not None and self.uses_fallbacks else None
+
+    @property
     def allows_partial_reads(self) -> bool:
         """Whether its reads may succeed with fewer than R owners and no hint."""
-        return self.pr is not None and self.pr < self.r
+        return self.uses_fallbacks and self.pr is not None and self.pr < self.r
 
     @property
     def is_settling(self) -> bool:

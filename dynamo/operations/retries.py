@@ -95,12 +95,16 @@ class Attempts:
             self.pending.append(node)
         self.tried.append(node)
 
+    def answered(self, node: NodeId) -> None:
+        """Record that the attempt at `node` is no longer pending."""
+        if node in self.pending:
+            self.pending.remove(node)
+
     def refused(
         self, node: NodeId, failure: Failure, others: list[NodeId], rule: Rule | None = None
     ) -> RetryStep:
         """Record a failure response. `others` are the connected owners not yet tried."""
-        if node in self.pending:
-            self.pending.remove(node)
+        self.answered(node)
         self.failure = failure
         self._open |= failure.unknown
         rule = rule or find_rule(failure)

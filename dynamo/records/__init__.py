@@ -2,7 +2,7 @@
 
     record      the record, a write to it (`apply_write`), and the join of two (`merge`)
     codec       its binary format; `plain`, `overwrite` and `patch` are fast paths
-    expiry      the rules of TTLs
+    expiry      the rules of TTLs; `hidden_values` and `touch_hints` protect their extensions
     sessions    read-your-writes and monotonic reads
 
 The version vector itself is `dynamo.model.causal_history`.

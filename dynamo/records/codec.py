@@ -28,6 +28,7 @@ from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import Actor, ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries
+from dynamo.records.hidden_values import exclude_hidden
 from dynamo.records.markers import is_marker
 from dynamo.records.record import (
     EMPTY_CONTEXT,
@@ -252,7 +253,7 @@ def pack_context(item: ItemKey, fields: tuple[object, ...]) -> bytes:
 
 
 def decode_context(item: ItemKey, context: bytes | None) -> CausalContext:
-    """Decode a context for `item`; a missing one covers nothing.
+    """Return what a write of `item` with this context replaces; a missing one covers nothing.
 
     Raises InvalidContext if it is corrupt or belongs to another item, where it would replace values
     that the writer never saw.
@@ -262,7 +263,7 @@ def decode_context(item: ItemKey, context: bytes | None) -> CausalContext:
     seen = parse_context(context)
     if context[1:5] != _tag(item):
         raise InvalidContext("the context belongs to another item; read this item for its context")
-    return seen
+    return exclude_hidden(seen)
 
 
 def parse_context(context: bytes) -> CausalContext:

@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from dynamo.config import TableConfig
-from dynamo.model.effective_tables import get_settings
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.security.transactional import QUALIFIER
 from dynamo.transactions.storage.layout import name_items
 from dynamo_client import Database, TableSpec, UnknownTable
@@ -25,13 +25,13 @@ class TableTemplate(NamedTuple):
 
     def list_settings(self) -> dict[str, Any]:
         """Return the arguments of `create_table`."""
-        settings = get_settings(self.config)
+        settings = get_effective_settings(self.config)
         unused = ["n"] if self.config.regions else ["regions", "quorum"]
         if self.config.compression == "none":  # release 0.1.0 refuses the setting
             unused.append("compression")
         if self.config.codec is None:  # and 0.3.0 this one
             unused.append("codec")
-        if self.config.pr is None:  # and 0.9.0 this one
+        if self.config.effective_pr is None:  # and 0.9.0 this one
             unused.append("pr")
         return {
             name: each for name, each in settings.items() if name not in ("name", "id", *unused)
@@ -43,8 +43,8 @@ async def fetch_template(db: Database, name: str) -> TableTemplate:
     await db.tables()  # refreshes the view
     tables, short = db.view().by_name, name.removeprefix(QUALIFIER)
     if name in tables:
-        return TableTemplate(name, TableConfig(**get_settings(tables[name])))
+        return TableTemplate(name, TableConfig(**get_effective_settings(tables[name])))
     if (items := tables.get(name_items(short))) is None:
         raise UnknownTable(f"no table is called {name!r}; see `dynamo table list`")
     info = await db.transactions.describe_table(short)
-    return TableTemplate(short, TableConfig(**get_settings(items)), info.spec)
+    return TableTemplate(short, TableConfig(**get_effective_settings(items)), info.spec)

@@ -32,7 +32,7 @@ from dynamo.messages.membership import (
     ADMIN_RESPONSE,
     AdminResponse,
 )
-from dynamo.model.effective_tables import get_settings
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.model.placements import count_in
 from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.model.table_effects import KnownTables
@@ -260,7 +260,7 @@ def describe_tables(router: Router) -> dict[str, dict[str, Any]]:
     """Return each table's settings by name, and whether it is in a quorum transition."""
     tables = {}
     for table in router.view.tables.values():
-        value = {**get_settings(table), "regions": dict(table.regions)}
+        value = {**get_effective_settings(table), "regions": dict(table.regions)}
         value["quorum"] = "global" if table.is_global else "local"
         for name in ("codec", "pr"):
             if value[name] is None:

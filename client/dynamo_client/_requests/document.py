@@ -22,7 +22,7 @@ from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import RAW, Codec
 from dynamo_client.errors import OutcomeUnknown
-from dynamo_client.item import Item
+from dynamo_client.item import Item, refuse_partial_miss
 
 PAUSE_MS = 20.0
 """The pause before a failed removal reads and tries again."""
@@ -50,7 +50,7 @@ class DocumentAccess(Protocol):
         """The buffered changes."""
 
     async def read(self) -> Item:
-        """Return all entries."""
+        """Return all entries. Raises Unavailable if a partial read finds none."""
 
     async def read_to_remove(self) -> Item:
         """Like `read`, but from at least one owner or hint. Otherwise nothing could be removed."""
@@ -95,9 +95,8 @@ class Document:
 
     async def read(self) -> Item:
         time_limit = TimeLimit(self._timeout_ms)
-        return await self._operations.get(
-            self._handle, self._key, self._sort_key, self._r, time_limit
-        )
+        reading = self._operations.get(self._handle, self._key, self._sort_key, self._r, time_limit)
+        return refuse_partial_miss(await reading)
 
     async def read_to_remove(self) -> Item:
         return await self._read_to_remove(TimeLimit(self._timeout_ms))
@@ -114,7 +113,8 @@ class Document:
             item = operations.gets.get_locally(handle, self._key, self._sort_key, self._r)
             if item is not None:
                 return item
-        return get(self._key, self._sort_key, self._r)
+        item = get(self._key, self._sort_key, self._r)
+        return None if item is None else refuse_partial_miss(item)
 
     async def add(self, entry: Entry) -> None:
         await self._write([entry], None, TimeLimit(self._timeout_ms))
@@ -172,11 +172,12 @@ class ChangeBuffer:
 
     async def read(self) -> Item:
         """Return the entries as of the first read, without the buffered changes."""
+        return refuse_partial_miss(await self.read_to_remove())
+
+    async def read_to_remove(self) -> Item:
         if self._observed is None:
             self._observed = await self._document.read_to_remove()
         return self._observed
-
-    read_to_remove = read
 
     async def add(self, entry: Entry) -> None:
         encode_change(entry)  # validates it
@@ -190,7 +191,7 @@ class ChangeBuffer:
             for each in self.waiting
             if isinstance(each, Removal) or not has_address(encode_change(each), prefix)
         ]
-        if _has_entries(await self.read(), prefix):
+        if _has_entries(await self.read_to_remove(), prefix):
             self.waiting.append(removal)
 
     async def change(self, changes: Sequence[Change], observed: Item | None) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError
-from dynamo.model.effective_tables import get_settings
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.model.table_config import TableConfig, parse_regions
 from dynamo.transactions.errors import SettingsDiffer
 from dynamo.transactions.schema import TableSpec
@@ -22,7 +22,7 @@ Comparison = dict[str, tuple[Any, Any]]
 
 def compare_settings(table: TableConfig, given: dict[str, Any]) -> Comparison:
     """Compare a plain table. Raises InvalidRequest for an unknown or malformed setting."""
-    actual = {**get_settings(table), "quorum": "global" if table.is_global else "local"}
+    actual = {**get_effective_settings(table), "quorum": "global" if table.is_global else "local"}
     del actual["name"], actual["id"]
     wanted = {"conflict_rule": TableConfig.conflict_rule, **format_options(given)}
     if unknown := sorted(wanted.keys() - actual.keys()):

@@ -12,6 +12,7 @@ See design/clients.md#the-blocking-client.
 
 from typing import Any, Final
 
+from dynamo.coordination.reads.partial_answers import PARTIAL_RESPONSES
 from dynamo.coordination.reads.quorum_read import compute_digest
 from dynamo.errors import ProtocolViolation
 from dynamo.messages.downgrade import downgrade_request
@@ -195,7 +196,7 @@ class FirstRound:
         if link.version < V_PARTIAL_READS:
             request = downgrade_request(request, link.version)
         response = _parse(self._exchange([link], request, (), until_ms))
-        if response is None or response[0] == FAILED:
+        if response is None or response[0] == FAILED or response[0] in PARTIAL_RESPONSES:
             return None
         peer.waiting_since_ms = 0.0
         calls.record_latency(peer, self._slowest_ms)

@@ -8,11 +8,12 @@ from typing import Any
 
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.kv import PARTIAL_GET_RESPONSE, REPAIR_REQUEST
-from dynamo.model.table_config import TableConfig
+from dynamo.model.table_config import ConflictRule, TableConfig
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_document_value, decode_record, encode_context, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.expiry_times import NEVER
+from dynamo.records.hidden_values import build_shown_context
 from dynamo.records.live_entries import decode_live_entries
 from dynamo.records.overwrite import decode_single_value
 from dynamo.records.record import EMPTY_RECORD, Record, highest_stamp, reader_context
@@ -54,9 +55,11 @@ def resolve_record(
     clock = router.clock
     if stamp > clock.stamps.highest:
         clock.observe(stamp, router.calls.now_ms())
-    if expiry_ms != NEVER and expiry_ms <= clock.wall_ms(router.calls.now_ms()):
-        content = []
-    elif not is_document:
+    if expiry_ms != NEVER and (
+        content is None or expiry_ms <= clock.wall_ms(router.calls.now_ms())
+    ):
+        return _build_from_record(router, table, codec, key, decode_record(data))
+    if not is_document:
         content = [] if content is None else [decode_value(codec, content)]
     return Item(content, partial(_context_of_bytes, key, data), expiry_ms)
 
@@ -76,9 +79,11 @@ def _build_from_record(
 ) -> Item:
     clock, now_ms = router.clock, router.calls.now_ms()
     clock.observe(highest_stamp(record), now_ms)
-    payloads = live_payloads(record, table.conflict_rule, clock.wall_ms(now_ms))
-    values = [decode_value(codec, payload) for payload in payloads]
-    return Item(values, partial(_context_of, key, record), find_last_expiry_ms(record) or NEVER)
+    rule = table.conflict_rule
+    wall_ms = clock.wall_ms(now_ms)
+    values = [decode_value(codec, payload) for payload in live_payloads(record, rule, wall_ms)]
+    context = partial(_context_of, key, record, rule, wall_ms)
+    return Item(values, context, find_last_expiry_ms(record) or NEVER)
 
 
 def _request_repair(router: Router, place: ItemLocation, key: ItemKey) -> None:
@@ -88,10 +93,13 @@ def _request_repair(router: Router, place: ItemLocation, key: ItemKey) -> None:
             return
 
 
-def _context_of(key: ItemKey, record: Record) -> bytes:
-    return encode_context(key, reader_context(record))
+def _context_of(key: ItemKey, record: Record, rule: ConflictRule, wall_ms: int) -> bytes:
+    return encode_context(key, build_shown_context(record, rule, wall_ms))
 
 
 def _context_of_bytes(key: ItemKey, data: bytes) -> bytes:
+    """Return the context of a record that has no hidden value."""
     single = decode_single_value(data)
-    return _context_of(key, decode_record(data)) if single is None else single.context(key)
+    if single is None:
+        return encode_context(key, reader_context(decode_record(data)))
+    return single.context(key)

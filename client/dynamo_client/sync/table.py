@@ -274,7 +274,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         `timeout_ms`: the time limit, including retries; by default the connection's.
         `ttl`: the time to live: seconds, a duration such as `"15m"`, `"12h"` or `"30d"`, a
           timedelta or `"never"`; by default the table's TTL. `"keep"` leaves an existing item's
-          expiry unchanged, and costs a read.
+          expiry unchanged, and costs a read, which needs R owners in an `lww` table.
         `session`: a session from `db.session`, whose later reads will see this write.
 
         Raises Unavailable if the write was not applied, OutcomeUnknown or InvalidRequest.
@@ -314,7 +314,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
           you pass `r`.
         `timeout_ms`: the time limit, including retries; by default the connection's.
 
-        Raises NotFound for a missing item, and otherwise like `get`.
+        Raises NotFound for a missing item, Unavailable if a partial read finds none, and otherwise
+        like `get`.
         """
         connection, table = self._binding.resolve()
         return connection.run(
@@ -338,7 +339,8 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """Extend an item's expiry to at least `ttl` from now; return whether it exists.
 
         An expired item is never revived. But if too few owners are reachable and PR is below R,
-        fallback nodes store the extension, and reads can miss it until they have delivered it.
+        fallback nodes store the extension, and reads can miss it until they have delivered it. If
+        such a partial read finds nothing, the call raises Unavailable.
 
         `key`: the partition key, as str or bytes.
         `ttl`: seconds, a duration such as `"15m"`, or a timedelta; by default the table's TTL.
@@ -416,7 +418,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
     ) -> bytes:
         """Delete what `context` covers (default: read first); return the new context.
 
-        Deleting a missing item writes nothing. Except in an `lww` table, the read needs an owner or
+        Deleting a missing item is no error. Except in an `lww` table, the read needs an owner or
         a hint even at `pr=0`, and values that it misses survive. Raises like `put`.
 
         `key`: the partition key, as str or bytes.

@@ -18,7 +18,7 @@ nodes:
 # Created at the first start; afterwards use `dynamo table`.
 tables:
   cart: {n: 3, r: 2, w: 2, conflict_rule: siblings, pr: 0}
-  session: {n: 3, r: 2, w: 2, conflict_rule: lww}
+  session: {n: 3, r: 2, w: 2, conflict_rule: lww, sloppy: false}
   catalog: {n: 3, r: 1, w: 2, conflict_rule: lww}
   document: {n: 3, r: 2, w: 2, conflict_rule: crdt}
   ledger: {n: 3, r: 2, w: 2, conflict_rule: strong}

@@ -5,6 +5,7 @@ Start with `get`, which is the paper's algorithm. A get passes through these mod
     get, pending_get            ask R replicas, and respond once they have answered
     further_reads, freshness    ask more of them if one is slow or catching up
     sloppy_read                 asks fallback nodes if the owners are too few
+    partial_answers             chooses among the partial responses of several coordinators
     quorum_read                 counts and merges the answers; clients use it too
     read_repair                 updates the replicas that were behind
 

@@ -47,7 +47,8 @@ from dynamo.model.types import Instant, NodeId, Stamp
 from dynamo.ports import CORRUPT
 from dynamo.records.codec import encode_context, encode_record, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
-from dynamo.records.record import Record, reader_context
+from dynamo.records.hidden_values import build_shown_context
+from dynamo.records.record import Record
 from dynamo.ring.quorums import OwnerQuorum
 from dynamo.util.timers import TimerWheel
 
@@ -116,7 +117,7 @@ class GetCoordinator(Component):
         state.metrics.get_ok.observe(now_ms - get.started_ms)
         payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
-        seen = reader_context(record)
+        seen = build_shown_context(record, table.conflict_rule, get.wall_ms)
         context = encode_context(get.key, seen)
         stamp = Stamp(seen.stamp)
         expires_ms = find_last_expiry_ms(record) if payloads else 0

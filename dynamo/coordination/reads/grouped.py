@@ -30,7 +30,8 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.protocol import V_GROUPED_GETS
 from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
-from dynamo.records.record import EMPTY_RECORD, reader_context
+from dynamo.records.hidden_values import build_shown_context
+from dynamo.records.record import EMPTY_RECORD
 from dynamo.util.timers import TimerWheel
 from dynamo.util.tuples import new_tuple
 
@@ -245,7 +246,7 @@ class GroupedGets(Component):
         rule = self._state.tables[group.request.table].conflict_rule
         payloads = live_payloads(record, rule, group.started.wall_ms)
         self._state.metrics.siblings.observe(len(payloads))
-        seen = reader_context(record)
+        seen = build_shown_context(record, rule, group.started.wall_ms)
         context = encode_context(key, seen)
         expires_ms = find_last_expiry_ms(record) if payloads else 0
         return new_tuple(GetResponse, (GET_RESPONSE, 0, payloads, context, seen.stamp, expires_ms))

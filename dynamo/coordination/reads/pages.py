@@ -21,8 +21,9 @@ from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.records.codec import decode_record, encode_context, live_payloads, pack_context
 from dynamo.records.expiry import find_last_expiry_ms
+from dynamo.records.hidden_values import build_shown_context
 from dynamo.records.plain import PlainRecord, decode_for_reading
-from dynamo.records.record import Record, RetryWindow, reader_context
+from dynamo.records.record import Record, RetryWindow
 from dynamo.ring.quorums import OwnerQuorum
 
 NO_KEY = ItemKey(b"")
@@ -175,7 +176,7 @@ def select_visible(
             payloads = () if value.payload is None else (value.payload,)
             context = pack_context(key, (record.vector, None, newest, (value.operation,)))
         else:
-            seen = reader_context(record)
+            seen = build_shown_context(record, rule, wall_ms)
             newest, payloads = seen.stamp, live_payloads(record, rule, wall_ms)
             expires_ms = find_last_expiry_ms(record) if payloads else 0
             context = encode_context(key, seen) if payloads else b""

@@ -75,7 +75,7 @@ class PendingGet:
         if state.me not in order:
             return
         try:
-            self.local = hints.held(self.key, self.sloppy.owners)
+            self.local = hints.find_writes(self.key, self.sloppy.owners)
         except CorruptData:
             return
         self.read.ask(state.me)

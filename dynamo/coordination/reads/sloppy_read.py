@@ -3,7 +3,7 @@
     owners      n1 ✓   n2 ✗   n3 ✗        R = 2, PR = 1: n1 is the owner that PR requires,
     fallbacks   n4 (no hint)              and n4 is the second of the R nodes
 
-A fallback node with a hint counts like an owner. One without a hint counts towards R, but not
+A fallback node with a hinted write counts like an owner. One without counts towards R, but not
 towards PR. A result from fewer owners than the quorum needs is *partial*.
 
 Invariant: a fallback node without a hint counts only once no further owner can answer. An owner
@@ -78,9 +78,13 @@ class SloppyRead:
         read.quorum = OwnerQuorum(len(read.answers))
         return True
 
+    def is_partial(self, read: QuorumRead) -> bool:
+        """Return whether too few owners have answered for a quorum."""
+        return not self._quorum.is_met([node for node, _ in read.answers if node in self.owners])
+
     def report_partial(self, read: QuorumRead) -> bool:
         """Count a finished read that is partial, and return whether its response should say so."""
-        if self._quorum.is_met([node for node, _ in read.answers if node in self.owners]):
+        if not self.is_partial(read):
             return False
         self._state.metrics.partial_reads += 1
         return self._requested_pr != NO_PR

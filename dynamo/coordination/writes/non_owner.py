@@ -37,8 +37,8 @@ about 200 bytes each; lowering it: lookups delay non-owner writes to unrelated i
 class HintStore(Protocol):
     """The local hint store."""
 
-    def held(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
-        """Return the merge of an item's hints for `owners`. Raises CorruptData."""
+    def find_writes(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
+        """Return the merge of an item's hints, if they hold a write. Raises CorruptData."""
 
     def everything(self, key: ItemKey) -> tuple[bytes | None, str]:
         """Return the merge of the item's local record and hints, and an error text or ""."""

@@ -200,7 +200,7 @@ class HintDelivery(PacedComponent):
         hint = sent.hint
         delivery.in_flight[id] = sent
         delivery.bytes += len(hint.record)
-        return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.record, b""))
+        return Send(sent.node, ReplicaPut(REPLICA_PUT, id, hint.key, hint.owner_record, b""))
 
     def _end_scan(self, owner: NodeId, delivery: _Delivery, now_ms: float) -> None:
         """End the delivery, or restart it if hints were stored or changed behind its cursor."""
@@ -246,7 +246,7 @@ class HintDelivery(PacedComponent):
         """Give the hint to the co-owners in turn. Return the first copy that must be sent."""
         for at, node in enumerate(co_owners):
             if node == self._hints.me:
-                self._absorb(hint.key, hint.record)
+                self._absorb(hint.key, hint.owner_record)
             elif node in self._up and node not in delivery.failed:
                 return self._send(_SentHint(hint, node, co_owners[at + 1 :], now_ms), delivery)
             else:  # It becomes a hint for that co-owner.

@@ -40,6 +40,7 @@ from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import CORRUPT, DISK_FULL, NO_HINT, RecordStore
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.record import RetryWindow, merge
+from dynamo.records.touch_hints import add_touch_flag, holds_write, remove_touch_flag
 from dynamo.repair.gc.due_times import find_hint_due
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings, leaving
@@ -61,6 +62,11 @@ class Hint(NamedTuple):
     owner: NodeId
     key: ItemKey
     record: bytes
+
+    @property
+    def owner_record(self) -> bytes:
+        """The record as an owner is to store it."""
+        return remove_touch_flag(self.record)
 
 
 class LocalCopies(NamedTuple):
@@ -164,7 +170,7 @@ class HintStore:
         """Merge a hint into the store; return False at the size limit. Raises CorruptData."""
         store_key = hint_key(hint.owner, hint.key)
         stored = self._read_or_drop(store_key)
-        merged = hint.record if stored is None else self._merge(stored, hint, base)
+        merged = hint.record if stored is None else self._merge_hints(stored, hint, base)
         growth = len(merged) - len(stored) if stored is not None else len(store_key) + len(merged)
         if bounded and growth > 0 and self.bytes_held() + growth > self._bytes_max:
             return False
@@ -209,13 +215,13 @@ class HintStore:
     def get(self, source: Source, message: ReplicaGet) -> Send | None:
         """Serve a sloppy read from hints, or return None if this node is an owner.
 
-        Without a hint the read is refused: that does not show that the item is absent.
+        Without a hinted write the read is refused: that does not show that the item is absent.
         """
         owners = self._owners(message.key)
         if owners is None or self.me in owners:
             return None
         try:
-            return _build_response(source, message, self.held(message.key, owners))
+            return _build_response(source, message, self.find_writes(message.key, owners))
         except CorruptData:
             return Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, CORRUPT))
 
@@ -251,16 +257,24 @@ class HintStore:
         self, key: ItemKey, owners: tuple[NodeId, ...], *, with_own: bool = False
     ) -> bytes | None:
         """Merge the item's hints and, `with_own`, the local record. Raises CorruptData."""
-        store_keys = [hint_key(owner, key) for owner in owners if owner in self._usage]
-        found = [
-            self._store.get(store_key) for store_key in (*store_keys, *([key] if with_own else []))
-        ]
-        records = [record for record in found if record is not None]
-        if len(records) < 2:
-            return records[0] if records else None
-        merged = records[0]
-        for record in records[1:]:
-            merged = self._merge(merged, Hint(NodeId(""), key, record), b"")
+        records = self._read_hints(key, owners)
+        if with_own and (own := self._store.get(key)) is not None:
+            records.append(own)
+        return self._merge_all(key, records)
+
+    def find_writes(self, key: ItemKey, owners: tuple[NodeId, ...]) -> bytes | None:
+        """Like `held`, but None unless the hints may stand for an owner (`records.touch_hints`)."""
+        records = self._read_hints(key, owners)
+        return self._merge_all(key, records) if any(map(holds_write, records)) else None
+
+    def _read_hints(self, key: ItemKey, owners: tuple[NodeId, ...]) -> list[bytes]:
+        found = [self._store.get(hint_key(owner, key)) for owner in owners if owner in self._usage]
+        return [record for record in found if record is not None]
+
+    def _merge_all(self, key: ItemKey, records: list[bytes]) -> bytes | None:
+        merged = None
+        for record in map(remove_touch_flag, records):
+            merged = record if merged is None else self._merge(key, merged, record, b"")
         return merged
 
     def page(self, owner: NodeId, after: ItemKey) -> list[Hint]:
@@ -356,7 +370,7 @@ class HintStore:
         current, final = rings.owners(partition, nearest), ring.preference_list(partition, nearest)
         for owner in final if hint.owner in current else current:
             if owner == self.me:
-                absorb(hint.key, hint.record)
+                absorb(hint.key, hint.owner_record)
             else:
                 self.take(hint._replace(owner=owner), b"", None, bounded=False)
         if hint.owner not in current:
@@ -404,15 +418,20 @@ class HintStore:
         self._usage = _measure_usage(self._store)
         self._metrics.hints_lost += before - self.count()
 
-    def _merge(self, stored: bytes, hint: Hint, base: bytes) -> bytes:
-        """Merge two records. If `base` is the stored digest, the hint supersedes it."""
-        if stored[:DIGEST_BYTES] == base or stored == hint.record:
-            return hint.record
-        old, incoming = decode_record(stored), decode_record(hint.record)
-        rule = self._tables[table_of_key(hint.key)].conflict_rule
+    def _merge_hints(self, stored: bytes, hint: Hint, base: bytes) -> bytes:
+        """Merge two hints. The result holds a write if either does."""
+        merged = self._merge(hint.key, remove_touch_flag(stored), hint.owner_record, base)
+        return merged if holds_write(stored) or holds_write(hint.record) else add_touch_flag(merged)
+
+    def _merge(self, key: ItemKey, stored: bytes, record: bytes, base: bytes) -> bytes:
+        """Merge two records. If `base` is the stored digest, `record` supersedes it."""
+        if stored[:DIGEST_BYTES] == base or stored == record:
+            return record
+        old, incoming = decode_record(stored), decode_record(record)
+        rule = self._tables[table_of_key(key)].conflict_rule
         merged = merge(old, incoming, rule, self._window)
         if merged is incoming:
-            return hint.record
+            return record
         return stored if merged is old else encode_record(merged)
 
     def _adjust_usage(self, owner: NodeId, hints: int, size: int) -> None:

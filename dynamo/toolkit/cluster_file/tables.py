@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from dynamo.config import TableConfig, format_regions
-from dynamo.model.effective_tables import get_settings
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.util.durations import duration_ms
 
 Settings = dict[str, str]
@@ -57,9 +57,9 @@ def _describe_table(table: TableConfig) -> Settings:
         omitted |= {"r", "w", "sloppy"}
     if table.is_strong:
         omitted.add("quorum")
-    if table.pr is None:  # A file without it accepts the default of any release.
+    if table.effective_pr is None:  # A file without it accepts the default of any release.
         omitted.add("pr")
-    values = get_settings(table) | {"regions": format_regions(table.regions)}
+    values = get_effective_settings(table) | {"regions": format_regions(table.regions)}
     return {
         field: value if isinstance(value, str) else msgspec.json.encode(value).decode()
         for field, value in values.items()

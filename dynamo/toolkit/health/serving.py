@@ -48,9 +48,9 @@ def find_unserved_table(
 def _count_readable_partitions(table: TableConfig, rings: Rings, up: Set[NodeId]) -> int:
     """A read needs R nodes, of which PR are owners."""
     with_r_nodes = count_served_partitions(table, rings, up, table.r, counts_fallbacks=True)
-    if table.pr == 0:
+    if table.effective_pr == 0:
         return with_r_nodes
-    owners = table.pr or table.r
+    owners = table.effective_pr or table.r
     return min(
         with_r_nodes, count_served_partitions(table, rings, up, owners, counts_fallbacks=False)
     )

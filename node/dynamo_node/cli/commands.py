@@ -343,9 +343,12 @@ def _choose_config(
         chosen = builtin(nodes or max(3, stored), str(data), port or 7400, regions=names)
         if saved is None:
             return chosen
-        # Q is fixed at creation, and a stored table keeps its PR.
-        stored_pr = {table.name: table.pr for table in saved.tables}
-        tables = tuple(replace(each, pr=stored_pr.get(each.name)) for each in chosen.tables)
+        # Q is fixed at creation, and a stored table keeps its kind of quorum.
+        kept = {each.name: each for each in saved.tables}
+        tables = tuple(
+            replace(each, sloppy=kept.get(each.name, each).sloppy, pr=kept.get(each.name, each).pr)
+            for each in chosen.tables
+        )
         return replace(chosen, partitions=saved.partitions, tables=tables)
     if (nodes, regions, port) != (None, None, None):
         raise typer.BadParameter(

@@ -78,7 +78,9 @@ _TABLE_FIRST = ("id", "n", "r", "w", "conflict_rule")
 def render(config: ClusterConfig) -> str:
     """Return the text of a configuration file for `config`."""
     node_defaults = _common_settings(config.nodes, _NODE_SHARED, _NODE_SHOWN)
-    table_defaults = _common_settings(config.tables, ("sloppy",), ("sloppy",))
+    table_defaults = (
+        {"sloppy": any(table.sloppy for table in config.tables)} if config.tables else {}
+    )
     nodes = {str(node.name): _node_settings(node, node_defaults) for node in config.nodes}
     tables = {table.name: _table_settings(table, table_defaults) for table in config.tables}
     security = _nested_settings(config.security)
@@ -137,7 +139,7 @@ def _timing_settings(timing: Timing) -> dict[str, Any]:
 
 
 def _common_settings(
-    values: Sequence[NodeConfig] | Sequence[TableConfig],
+    values: Sequence[NodeConfig],
     names: tuple[str, ...],
     shown: tuple[str, ...],
 ) -> dict[str, Any]:

@@ -189,7 +189,7 @@ def rank_quorums(
             options.append(choice._replace(sloppy=True, pr=1))
         tolerance = requirements.tolerance
         chosen = next((each for each in options if tolerance and not check(each, tolerance)), usual)
-        return chosen._replace(pr=_apply(now, chosen).pr)
+        return chosen._replace(pr=_apply(now, chosen).effective_pr)
 
     def count_fallbacks(choice: QuorumChoice) -> QuorumChoice:
         """The model fails a request that needs a dead owner, even if a fallback node would do."""
@@ -209,7 +209,11 @@ def rank_quorums(
         return model_faults(live, model, tolerance, domains, trials, sloppy=sloppy, pr=pr)
 
     def describe(config: TableConfig, choice: QuorumChoice, lacks: Iterable[str]) -> Candidate:
-        losses = {} if is_never_stale(config) else model_losses(config.n, config.sloppy, config.pr)
+        losses = (
+            {}
+            if is_never_stale(config)
+            else model_losses(config.n, config.sloppy, config.effective_pr)
+        )
         # The model of a recovery assumes that reads find an owner that is not catching up.
         tolerance = requirements.tolerance
         if losses and tolerance and not analysis.keeps_current_owners(config, tolerance):
@@ -231,7 +235,7 @@ def rank_quorums(
     others = requirements.waive_staleness()
     (modelled,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
     own = count_fallbacks(
-        modelled if now.is_global else modelled._replace(sloppy=now.sloppy, pr=now.pr)
+        modelled if now.is_global else modelled._replace(sloppy=now.sloppy, pr=now.effective_pr)
     )
     usual = sorted({now.n, min(USUAL_N, holders)})
     ranking = rank(counts or usual)

@@ -102,7 +102,7 @@ def list_settings(table: TableConfig) -> dict[str, Any]:
         return size
     scope = {"quorum": table.quorum} if table.regions else {}
     quorums = {} if table.is_global else {"r": table.r, "w": table.w, "sloppy": table.sloppy}
-    owners = {} if table.pr is None else {"pr": table.pr}
+    owners = {} if table.effective_pr is None else {"pr": table.effective_pr}
     return size | scope | quorums | owners
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dynamo.coordination.reads.partial_answers import PARTIAL_RESPONSES
 from dynamo.errors import (
     ERRORS,
     Code,
@@ -296,6 +297,8 @@ class BatchOperations(Operations):
             if isinstance(response, Failure):
                 if response.code is Code.VALUE_TOO_LARGE:  # else it is read alone
                     batch.take(index, response.error(), 0)
+                continue
+            if response.kind in PARTIAL_RESPONSES:  # Alone, it also goes to the other owners.
                 continue
             try:
                 found: ReadResult = resolve_response(self.router, batch.handle.codec, response)

@@ -6,7 +6,7 @@ from typing import Any
 
 from dynamo.config import TableConfig, format_regions
 from dynamo.limits import Limits
-from dynamo.model.effective_tables import get_settings
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.model.restores import RESTORING_FLAG
 from dynamo.model.system_tables import is_auxiliary
 from dynamo.toolkit.inputs.errors import warn
@@ -44,7 +44,7 @@ async def fetch_targets(db: Database, view: View) -> list[TableConfig]:
 
 def save_settings(table: TableConfig) -> dict[str, Any]:
     """Return a table's entry in a manifest. Without regions, it has the fields of release 0.2.0."""
-    settings = get_settings(table)
+    settings = get_effective_settings(table)
     for name in ("codec", "pr"):
         if settings[name] is None:
             del settings[name]
@@ -100,12 +100,13 @@ def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -
     if is_auxiliary(table.name):
         return
     wanted = fit_settings(saved, saved["n"])
-    if table.pr is not None and saved["sloppy"]:
+    if table.effective_pr is not None and saved["sloppy"]:
         wanted.setdefault("pr", wanted["r"])  # A table without a PR needs R owners.
+    present = get_effective_settings(table)
     differing = {
         field.name: value
         for field in _SETTINGS
-        if (value := wanted.get(field.name, field.default)) != getattr(table, field.name)
+        if (value := wanted.get(field.name, field.default)) != present[field.name]
         and not (table.is_strong and field.name in ("r", "w", "sloppy"))
     }
     if not differing:

@@ -18,7 +18,7 @@ PARTITIONS = 32
 """Enough for eight nodes. Each node keeps Merkle state for every partition of every table."""
 _SAMPLE_TABLES = {
     "cart": {"id": 1, "conflict_rule": "siblings", "pr": 0},
-    "session": {"id": 2, "conflict_rule": "lww"},
+    "session": {"id": 2, "conflict_rule": "lww", "sloppy": False},
     "catalog": {"id": 3, "conflict_rule": "lww", "r": 1},
     "document": {"id": 7, "conflict_rule": "crdt"},
     "ledger": {"id": 8, "conflict_rule": "strong"},

@@ -7,7 +7,14 @@ from typing import NamedTuple
 from dynamo.config import TableConfig
 from dynamo.errors import AccessDenied, InvalidRequest, Unavailable
 from dynamo.messages.kv import REPLICA_GET, ReplicaGet, ReplicaRecord, ReplicaRefused
-from dynamo.messages.query import QUERY, QUERY_KEYS, QUERY_RESPONSE, PageItem, QueryResponse
+from dynamo.messages.query import (
+    PARTIAL_QUERY_RESPONSE,
+    QUERY,
+    QUERY_KEYS,
+    QUERY_RESPONSE,
+    PageItem,
+    QueryResponse,
+)
 from dynamo.messages.strong import (
     ACCEPTOR_STATE_REQUEST,
     STRONG_GET,
@@ -15,6 +22,7 @@ from dynamo.messages.strong import (
     AcceptorStateRequest,
 )
 from dynamo.model.keys import item_key, parse_item_key
+from dynamo.model.pr import TABLE_PR
 from dynamo.model.ranges import (
     KeyRange,
     RangeScan,
@@ -44,6 +52,7 @@ class KeyPage(NamedTuple):
 
     items: list[PageItem]
     cursor: str
+    is_partial: bool
 
 
 class ReplicaCopy(NamedTuple):
@@ -78,17 +87,20 @@ class ItemReader:
         """List the items of one partition key, or of the whole table, from a page's cursor."""
         scan: RangeScan | None = self._plan_scan(table, key, cursor)
         items: list[PageItem] = []
+        is_partial = False
         loop, size = asyncio.get_running_loop(), 0
         deadline_s = loop.time() + SCAN_TIME_S
         async with self._connect(self._node.status.me) as link:
             while scan is not None:
                 page = await _query(link, table, scan.span, PAGE_ITEMS - len(items))
                 items += page.items
+                is_partial |= page.kind == PARTIAL_QUERY_RESPONSE
                 size += sum(len(payload) for _, payloads, _ in page.items for payload in payloads)
                 scan = scan.behind(page.upto)
                 if len(items) >= PAGE_ITEMS or size > PAGE_BYTES_TARGET or loop.time() > deadline_s:
                     break
-        return KeyPage(items, "" if scan is None else encode_cursor(scan.span.after).hex())
+        next_cursor = "" if scan is None else encode_cursor(scan.span.after).hex()
+        return KeyPage(items, next_cursor, is_partial)
 
     async def read_item(self, table: TableConfig, key: bytes, sort_key: bytes) -> ItemCopies:
         """Read every replica directly, as it is before this page's other reads repair it."""
@@ -164,7 +176,7 @@ async def _query(link: MemberLink, table: TableConfig, span: KeyRange, limit: in
     if table.is_strong:
         keys = await link.ask(QUERY_KEYS, QUERY_RESPONSE, *fields)
         return await resolve_page(keys, limit, partial(_read_strong, link))
-    page: QueryResponse = await link.ask(QUERY, QUERY_RESPONSE, *fields, 0)
+    page: QueryResponse = await link.request(QUERY, *fields, 0, TABLE_PR)
     return page
 
 
