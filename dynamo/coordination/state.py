@@ -270,6 +270,10 @@ class CoordinatorState:
         """Return whether a peer would know of a later boot. One that shares the disk may not."""
         return node_of(peer) != node_of(self.me) or count_nodes(self.rings.members) == 1
 
+    def is_cut_off(self) -> bool:
+        """Return whether this node has no link, other than those among its own workers."""
+        return not any(map(self.can_vouch, self.peers.up))
+
     def crosses_regions(self, table: TableId) -> bool:
         """Return whether this node's requests for a table wait for another region."""
         region = self.region

@@ -225,7 +225,7 @@ class Kernel:
             return self._finish(now)
         self._scheduler.request_poll()
         if isinstance(event, PeerUp):
-            if not any(map(self.state.can_vouch, peers.up)):  # Its own workers are always linked.
+            if self.state.is_cut_off():
                 peers.connected_ms = now_ms
             peers.linked(event.node)
             self.state.versions.links[event.node] = event.protocol

@@ -10,8 +10,11 @@ from scenarios.call_results import drain
 from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig, Timing
+from dynamo.messages.kv import GET, GET_RESPONSE, Get
+from dynamo.model.pr import TABLE_PR
 from dynamo.ring import partition_of, token_of
 from dynamo.testing.runner.scenario import ScenarioConfig
+from dynamo.testing.workloads.calls import Calls
 from dynamo_client import QuorumNotReached, ReadCache, Unavailable, WritesFailed, backups, connect
 
 pytestmark = pytest.mark.slow
@@ -38,17 +41,20 @@ class Outage:
         self.owners = [*self.cluster.ring.preference_list(partition, 3)]
         self.others = [node for node in self.cluster.machines if node not in self.owners]
 
-    @contextmanager
     def hiding(self, nodes):
         """Cut these nodes off from the client and from the other nodes."""
-        network = self.cluster.network
         rest = [CLIENT, *(node for node in self.cluster.machines if node not in nodes)]
-        for pair in product(nodes, rest):
+        return self.cutting(nodes, rest)
+
+    @contextmanager
+    def cutting(self, these, those):
+        network = self.cluster.network
+        for pair in product(these, those):
             network.route(*pair).blocked += 1
             for connection in network.between(*pair):
                 connection.break_("partitioned", (0.0, 0.0))
         yield
-        for pair in product(nodes, rest):
+        for pair in product(these, those):
             network.route(*pair).blocked -= 1
 
     async def settle(self):
@@ -187,7 +193,7 @@ async def test_a_removal_needs_an_owner(it):
     tags = it.table.set(KEY)
     await it.table.set(KEY, w=3).add("red")
     with it.hiding(it.owners):
-        assert await tags.get() == set()
+        assert (await it.table.get(KEY)).partial
         with pytest.raises(Unavailable):
             await tags.remove("red")
         with pytest.raises(Unavailable):
@@ -218,6 +224,106 @@ async def test_a_touch_at_one_owner_is_on_w_disks_and_keeps_the_value_alive(it):
     with it.hiding(it.owners[:1]):
         await it.settle()
         assert (await it.table.get(KEY, r=2)).value == "signed in"
+
+
+@pytest.mark.parametrize("name", ["cart", "page"])
+def test_a_call_without_a_partial_flag_reports_no_partial_miss(name):
+    @in_outage(name)
+    async def scenario(it):
+        async def read_in_block():
+            async with it.table.set(KEY).atomic() as block:
+                await block.get()
+
+        calls = [lambda: it.table.touch(KEY, ttl="1h"), lambda: it.table.expires_at(KEY)]
+        if name == "page":
+            calls += [it.table.set(KEY).get, it.table.counter(KEY).get, read_in_block]
+        with it.hiding(it.owners[1:]):
+            for call in calls:
+                with pytest.raises(QuorumNotReached, match="to tell that the item is missing"):
+                    await call()
+            assert (await it.table.get_and_touch(KEY, ttl="1h")).partial
+
+    scenario()
+
+
+@in_outage("session")
+async def test_under_lww_a_write_that_depends_on_its_read_needs_r_owners(it):
+    await it.table.put(KEY, "signed in", w=3, ttl="1h")
+    with it.hiding(it.owners[1:]):
+        await it.table.put(KEY, "hinted", ttl="1h")
+        with pytest.raises(Unavailable):
+            await it.table.update(KEY, lambda _: "unseen")
+        with pytest.raises(Unavailable):
+            await it.table.put(KEY, "unseen", ttl="keep")
+        assert (await it.table.update(KEY, lambda _: "chosen", pr=1)).partial
+
+
+@pytest.mark.parametrize("touching_owners", [1, 2])
+@pytest.mark.parametrize("reads", ["client", "server"])
+def test_an_update_spares_a_value_that_was_touched_on_the_other_side(touching_owners, reads):
+    """With one touching owner, the update's read is not even partial."""
+
+    @in_outage("cart")
+    async def scenario(it):
+        await it.table.put(KEY, "tea", w=3, ttl=5)
+        touching = [*it.owners[:touching_owners], it.others[0]]
+        updating = [*it.owners[touching_owners:], it.others[1]]
+        with it.cutting(touching, updating):
+            with it.cutting([CLIENT], updating):
+                assert await it.table.touch(KEY, ttl="1h")
+            with it.cutting([CLIENT], touching):
+                await it.simulation.passing(6000)
+                async with connect(it.cluster.config.node(it.others[1]).seed, reads=reads) as db:
+                    cart = await db.table("cart").update(KEY, lambda seen: [*seen, "mug"])
+                    assert (cart.value, cart.partial) == (["mug"], touching_owners == 2)
+        await it.settle()
+        assert sorted((await it.table.get(KEY, r=3)).values, key=str) == [["mug"], "tea"]
+
+    scenario()
+
+
+@in_outage("cart")
+async def test_a_session_reads_an_item_whose_value_is_hidden(it):
+    mine = it.db.session().table("cart")
+    with it.hiding(it.others[:1]):  # so that nothing is reaped
+        await mine.put(KEY, "tea", w=3, ttl=1)
+        await it.simulation.passing(2000)
+        assert not await mine.get(KEY)
+        await mine.update(KEY, lambda _: "mug")
+        assert (await mine.get(KEY)).values == ["mug"]
+
+
+@in_outage("session")
+async def test_the_hint_of_a_touch_answers_for_no_owner_even_after_a_restart(it):
+    await it.table.put(KEY, "signed in", w=3, ttl="1h")
+    with it.hiding(it.owners[1:]):
+        assert await it.table.touch(KEY, ttl="2h")
+        for node in it.others:
+            it.cluster.machines[node].kill()
+            it.cluster.machines[node].start()
+        await it.settle()
+        with pytest.raises(QuorumNotReached):
+            await it.table.get(KEY, r=2)
+        await it.table.put(KEY, "written", ttl="1h")
+        assert await it.table.touch(KEY, ttl="3h")
+        assert (await it.table.get(KEY, r=2)).value == "written"
+
+
+@in_outage("session")
+async def test_a_node_that_forwards_a_get_asks_the_other_owners_after_a_partial_answer(it):
+    await it.table.put(KEY, "signed in", w=3)
+    calls = Calls(it.cluster, "raw")
+    with it.cutting(it.owners[:1], it.owners[1:]):
+        await it.db.table("session", strict=True).delete(KEY)
+        await it.settle()
+        for node in 4 * it.others:  # A node prefers the owner that has answered it fastest.
+            response = asyncio.Future()
+            get = Get(
+                GET, calls.next_id(), 1000, 0, 2, KEY.encode(), b"", 0, False, False, TABLE_PR
+            )
+            calls.call(node, get, response.set_result, 2000.0)
+            assert (await response)[:3:2] == (GET_RESPONSE, ())
+    assert it.count_partial_reads() > 0
 
 
 @in_outage("session")

@@ -1,6 +1,7 @@
-"""A touch revives no value that another region has reported expired."""
+"""A touch waits for the other regions. Only a strict one fails if a region has too few owners."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from simulator.region_repair import build_shape
@@ -32,10 +33,34 @@ def test_it_is_stored_in_every_region_when_it_returns(ttl_ms: int) -> None:
     RegionSimulation(shape=SHAPE).run(scenario)
 
 
-@pytest.mark.long
-def test_an_isolated_region_takes_only_a_touch_without_overlapping_quorums() -> None:
+@pytest.mark.parametrize("sloppy", [True, False])
+def test_a_healthy_region_touches_while_another_lacks_its_owners(sloppy: bool) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
-        us, cart = await simulation.connect_in("us"), eu.table("cart")
+        us = await simulation.connect_in("us")
+        await us.table("cart").put("k", "tea", ttl="8s")
+        await simulation.passing(500)
+        machines = [simulation.cluster.machines[name] for name in ("eu1", "eu2")]
+        for machine in machines:
+            machine.kill()
+            machine.is_dead = True
+        assert (await us.table("cart").get_and_touch("k", ttl="1h")).value == "tea"
+        assert await us.table("cart").touch("k", ttl="2h")
+        with pytest.raises(Unavailable, match="every region"):
+            await us.table("cart", strict=True).touch("k", ttl="1h")
+        await simulation.passing(8000)
+        for machine in machines:
+            machine.is_dead = False
+            machine.start()
+        await simulation.until(simulation.cluster.is_quiet)
+        assert (await eu.table("cart").get("k", r=3)).value == "tea"
+
+    RegionSimulation(shape=build_shape(replace(CART, sloppy=sloppy, pr=1))).run(scenario)
+
+
+@pytest.mark.long
+def test_an_isolated_region_takes_a_strict_touch_only_without_overlapping_quorums() -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        us, cart = await simulation.connect_in("us"), eu.table("cart", strict=True)
         for key in "refused", "local":
             await cart.put(key, "tea", ttl="10s")
         await simulation.passing(500)

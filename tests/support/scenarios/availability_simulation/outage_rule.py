@@ -19,7 +19,7 @@ class Reach(NamedTuple):
 
     @property
     def pr(self) -> int:
-        return self.table.r if self.table.pr is None else self.table.pr
+        return self.table.r if self.table.pr is None else min(self.table.pr, self.table.r)
 
     def can_read(self, pr_min: int = 0) -> bool:
         if self.is_new_and_alone:
@@ -30,7 +30,9 @@ class Reach(NamedTuple):
         return self.nodes >= self.table.w
 
     def can_update(self) -> bool:
-        return self.can_put() and self.can_read(self.table.conflict_rule == "lww")
+        if self.table.conflict_rule == "lww":
+            return self.can_read() and self.owners >= max(self.table.r, self.table.w)
+        return self.can_put() and self.can_read()
 
     def can_delete(self) -> bool:
         return self.can_put() and self.can_read(self.table.conflict_rule != "lww")

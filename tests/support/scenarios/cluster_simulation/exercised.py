@@ -31,6 +31,7 @@ from scenarios.request_simulation.history import Outcome
 from scenarios.request_simulation.scenario import CLIENTS
 from scenarios.request_simulation.workload import PATHS
 from scenarios.rewind_simulation import WAYS
+from scenarios.split_simulation.scenario import CUTS
 
 COLD_READS = "nodes: waits for a cold disk"
 COALESCED = "nodes: groups of coalesced puts"
@@ -66,6 +67,8 @@ REQUIRED = (
     *(f"available calls: {kind}" for kind in CALL_KINDS),
     *(f"outages: {state} nodes" for state in FAULTS),
     *(f"calls in outages: {owners} owners" for owners in range(3)),
+    *(f"splits: {cut}" for cut in CUTS),
+    "splits: partial results",
     *(f"faults in a row: {kind}" for kind in DURATIONS_MS),
     *(f"wear: {wear}" for wear in (*WEARS, "empty_budgets")),
     *map(str, PATHS),

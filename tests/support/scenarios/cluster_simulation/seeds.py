@@ -37,6 +37,7 @@ from scenarios.cluster_simulation.exercised import observe_nodes
 from scenarios.operator_simulation.scenario import OperatorScenario, draw_shape
 from scenarios.request_simulation.scenario import Plan, RequestScenario, draw_plan
 from scenarios.rewind_simulation import SHAPE, RewindScenario, draw_rewind_plan
+from scenarios.split_simulation.scenario import SplitScenario, draw_split_plan
 
 COLD_SHARE, WORKERS_SHARE, OLDER_SHARE, BURST_SHARE = 0.25, 0.15, 0.3, 0.3
 CROSSED_SHARE, TARGETS_SHARE = 0.3, 0.2
@@ -55,6 +56,7 @@ class Family(StrEnum):
     REWINDS = "rewinds"
     OPERATORS = "operators"
     AVAILABILITY = "availability"
+    SPLITS = "splits"
 
 
 ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
@@ -63,6 +65,7 @@ PERIOD = 15
 REPLACED = {
     4: Family.AVAILABILITY,
     9: Family.OPERATORS,
+    11: Family.SPLITS,
     13: Family.AVAILABILITY,
     14: Family.REWINDS,
 }
@@ -88,6 +91,8 @@ class Setup(NamedTuple):
             text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
         elif self.family is Family.OPERATORS:
             text = f"{cluster.nodes} nodes; {', '.join(table.name for table in cluster.tables)}"
+        elif self.family is Family.SPLITS:
+            text = draw_split_plan(self.seed).describe()
         elif self.family is Family.AVAILABILITY and outages.is_outage_seed(self.seed):
             text = outages.draw_outage_plan(self.seed).describe()
         elif self.family is Family.AVAILABILITY:
@@ -132,6 +137,8 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         return Setup(seed, family, Plan(SHAPE))
     if family is Family.OPERATORS:
         return Setup(seed, family, Plan(draw_shape(seed)))
+    if family is Family.SPLITS:
+        return Setup(seed, family, Plan(draw_split_plan(seed).cluster))
     if family is Family.AVAILABILITY:
         return Setup(seed, family, Plan(availability.draw_plan(seed).cluster))
     # Model clients do not negotiate, and use the features of protocol 12.
@@ -196,6 +203,8 @@ def _run_requests(
         scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
     elif setup.family is Family.OPERATORS:
         scenario = OperatorScenario(setup.seed, trace)
+    elif setup.family is Family.SPLITS:
+        scenario = SplitScenario(setup.seed, trace)
     elif setup.family is Family.AVAILABILITY and outages.is_outage_seed(setup.seed):
         scenario = outages.OutageScenario(setup.seed, trace)
     elif setup.family is Family.AVAILABILITY:

@@ -1,0 +1,1 @@
+"""Reads, touches and writes on both sides of cut links, checked against what was acknowledged."""
