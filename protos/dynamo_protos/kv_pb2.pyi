@@ -1485,7 +1485,7 @@ class TouchResponse(_message.Message):
     CONFIRMATION_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """Whether the item had a value. A value that expires within the allowed clock skew counts as
-    expired.
+    expired. Without `return_item`, a partial read that finds nothing fails with UNAVAILABLE.
     """
     session: _builtins.bytes
     """As in GetResponse."""

@@ -242,7 +242,7 @@ def test_a_touch_on_the_absent_owner_alone_restores_the_value(rule):
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_a_delete_of_a_stripped_value_beats_an_earlier_touch(rule):
+def test_only_an_lww_delete_removes_a_touched_value_that_its_read_hid(rule):
     cluster = Cluster()
     cluster.write(rule)
     cluster.touch_only_n3(rule)
@@ -252,7 +252,7 @@ def test_a_delete_of_a_stripped_value_beats_an_earlier_touch(rule):
     assert cluster.ask(N1, delete._replace(table=TABLES[rule])).kind != FAILED
     cluster.start(N3)
     cluster.run(3000)
-    assert cluster.count(VALUE) == 0
+    assert cluster.count(VALUE) == (0 if rule == "lww" else 3)
 
 
 @pytest.mark.parametrize("event", ["outage", "join"])

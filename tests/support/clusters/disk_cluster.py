@@ -46,7 +46,11 @@ LONG_WAIT_MS, LONG_WAIT_STEPS = 600_000, 300
 
 def small(nodes: int) -> ClusterConfig:
     """Return the built-in configuration with few partitions and the test timing."""
-    return replace(builtin(nodes), partitions=16 if nodes <= 4 else 32, timing=PRESETS["test"])
+    config = builtin(nodes)
+    tables = tuple(replace(table, sloppy=True) for table in config.tables)
+    return replace(
+        config, tables=tables, partitions=16 if nodes <= 4 else 32, timing=PRESETS["test"]
+    )
 
 
 class Machine:

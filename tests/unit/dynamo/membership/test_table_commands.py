@@ -77,6 +77,17 @@ def test_a_cancelled_alteration_restores_the_pr_that_followed_it(change, pr) -> 
     assert (table.r, table.sloppy, table.pr) == (2, True, pr)
 
 
+@pytest.mark.parametrize(
+    ("pr", "change", "meanwhile", "back"),
+    [(0, {"sloppy": False}, None, {"sloppy": True}), (2, {"r": 1}, 1, {"r": 2})],
+)
+def test_a_table_keeps_its_pr_while_another_setting_overrides_it(pr, change, meanwhile, back):
+    created = apply_command(build_topology(), "create", "text", {"pr": pr})
+    altered = Topology.decoded(apply_command(created, "alter", "text", change).encoded())
+    assert altered.schema.table("text").effective_pr == meanwhile
+    assert apply_command(altered, "alter", "text", back).schema.table("text").effective_pr == pr
+
+
 @pytest.mark.parametrize("name", ["orders", "o" * 60])
 def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
     topology = build_topology()

@@ -1,6 +1,7 @@
 """The console's pages, served by in-process nodes."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from decimal import Decimal
@@ -181,6 +182,24 @@ async def test_a_stopped_node_shows_on_every_page() -> None:
             ("quorums", None, "No delays from n3"),
         ):
             await console.get(f"/console/{name}", lambda p, s=section, x=expected: x in p.text(s))
+
+
+async def test_keys_follows_the_tables_pr() -> None:
+    async with (
+        LocalCluster(nodes=4) as cluster,
+        serve_console(cluster) as console,
+        connect(cluster.seeds) as db,
+    ):
+        await db.table("cart").put("alice", "sencha", sort_key="line 1", w=3)
+        path = "/console/keys?table=cart&key=alice"
+        item = await console.get(f"{path}&sort_key=other", lambda page: "Not found" in page.text())
+        owners = re.findall(r"n\d", item.text("item"))
+        for name in [owner for owner in owners if owner != "n1"][:2]:
+            await cluster.stop(name)
+        page = await console.get(path, lambda page: "may lack writes" in page.text("items"))
+        assert "sencha" in page.text("items")
+        assert "Not found" not in page.text()
+        await console.get(f"{path}&sort_key=other", lambda page: "Too few owners" in page.text())
 
 
 @pytest.mark.usefixtures("patient_nodes")
