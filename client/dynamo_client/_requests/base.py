@@ -82,10 +82,19 @@ class Requests:
         return deadline_ms - self._calls.now_ms()
 
     async def ask_coordinator(
-        self, kind: int, body: tuple[Any, ...], place: ItemLocation, needed: int, deadline_ms: float
+        self,
+        kind: int,
+        body: tuple[Any, ...],
+        place: ItemLocation,
+        needed: int,
+        deadline_ms: float,
+        *,
+        has_last_resort: bool = False,
     ) -> Any:
         """Return the response to a request that has no operation id. Raises DynamoError."""
-        response = self.first_round.request(kind, body, place, deadline_ms, needed)
+        response = self.first_round.request(
+            kind, body, place, deadline_ms, needed, has_last_resort=has_last_resort
+        )
         if type(response) is CoordinatedCall:
             response = await self._calls.join(response)
         if type(response) is Failure:

@@ -159,7 +159,14 @@ class FirstRound:
         return self._continue_call(call, peer, now_ms, is_open)
 
     def request(
-        self, kind: int, body: tuple[Any, ...], place: ItemLocation, deadline_ms: float, needed: int
+        self,
+        kind: int,
+        body: tuple[Any, ...],
+        place: ItemLocation,
+        deadline_ms: float,
+        needed: int,
+        *,
+        has_last_resort: bool = False,
     ) -> Any:
         """Like `write`, for a coordinated request without an operation id, such as a page."""
         router, calls, peer = self._router, self._calls, None
@@ -180,6 +187,7 @@ class FirstRound:
                 peer.record_response(self._slowest_ms)
                 return response
         call = CoordinatedCall(router, kind, body, partition, table, deadline_ms, needed)
+        call.has_last_resort = has_last_resort
         return self._continue_call(call, peer, now_ms, False)
 
     def _ask(

@@ -326,6 +326,20 @@ async def test_a_node_that_forwards_a_get_asks_the_other_owners_after_a_partial_
     assert it.count_partial_reads() > 0
 
 
+@in_outage("cart")
+async def test_the_search_for_a_complete_answer_leaves_time_for_the_write(it):
+    await it.table.put(KEY, "tea", w=3, ttl="1h")
+    slow = it.owners[1]
+    with it.hiding(it.owners[2:]), it.cutting([slow], [it.owners[0], *it.others]):
+        it.cluster.network.route(slow, CLIENT).delay_ms = 900
+        await it.settle()
+        async with connect(it.cluster.config.node(it.others[0]).seed, reads="server") as db:
+            await it.settle()
+            for _ in range(3):
+                assert await db.table("cart").touch(KEY, ttl="1h", timeout_ms=800)
+                assert (await db.table("cart").update(KEY, len, timeout_ms=800)).partial
+
+
 @in_outage("session")
 async def test_a_touch_does_not_wait_for_a_silent_fallback_node(it):
     await it.table.put(KEY, "signed in", w=3, ttl="1h")

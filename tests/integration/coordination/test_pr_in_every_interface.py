@@ -23,6 +23,7 @@ from dynamo_protos import kv_pb2, kv_pb2_grpc, tables_pb2, tables_pb2_grpc
 pytestmark = pytest.mark.slow
 
 CONFIG = replace(builtin(4), partitions=16)
+CONFIG = replace(CONFIG, tables=tuple(replace(each, sloppy=True) for each in CONFIG.tables))
 
 
 def find_key(db, table, lost):
@@ -45,7 +46,7 @@ async def test_a_late_founder_has_the_clusters_pr(tmp_path, monkeypatch, pr):
         await stack.enter_async_context(running_node(config, "n2", bootstrap=True))
         for node in config.nodes:
             async with connect(node.seed) as db:
-                assert db.view().table("session").pr == pr
+                assert db.view().table("document").pr == pr
 
 
 @pytest.mark.parametrize("bootstrap", [True, False])
@@ -67,7 +68,7 @@ async def test_a_wiped_node_that_starts_alone_leaves_the_pr(tmp_path, monkeypatc
         await cluster.start("n2")
         await until(lambda: cluster.node("n2").core.reconfiguration.is_voter, "n2 votes")
         async with connect(cluster.config.node("n2").seed) as db:
-            assert db.view().table("session").pr == pr
+            assert db.view().table("document").pr == pr
 
 
 async def test_the_setting():
@@ -78,8 +79,8 @@ async def test_the_setting():
         await db.create_table("strict", sloppy=False)
         found = {name: each.get("pr") for name, each in (await db.tables()).items()}
         assert found == {
-            **dict.fromkeys(("session", "catalog", "document", "new"), 1),
-            **dict.fromkeys(("ledger", "strict")),
+            **dict.fromkeys(("catalog", "document", "new"), 1),
+            **dict.fromkeys(("ledger", "session", "strict")),
             "cart": 0,
         }
         for name, pr in (("strict", 0), ("ledger", 1), ("new", 2), ("new", -1), ("new", "x")):
@@ -112,7 +113,7 @@ async def test_grpc_and_the_command():
             described = await tables.Describe(tables_pb2.DescribeTableRequest(name="cart"))
             assert described.fields.HasField("pr")
             assert described.fields.pr == 0
-            await db.table("session").update(key, lambda _: "signed in", timeout_ms=10_000)
+            await db.table("session").update(key, lambda _: "signed in", pr=1, timeout_ms=10_000)
 
             got = await kv.Get(kv_pb2.GetRequest(**item), timeout=10)
             touch = kv_pb2.TouchRequest(**item, ttl_ms=7_200_000, return_item=True)

@@ -1,4 +1,4 @@
-"""A touch waits for the other regions. Only a strict one fails if a region has too few owners."""
+"""A touch needs every region, so it revives no value that an isolated one has reported expired."""
 
 import asyncio
 from dataclasses import replace
@@ -58,9 +58,9 @@ def test_a_healthy_region_touches_while_another_lacks_its_owners(sloppy: bool) -
 
 
 @pytest.mark.long
-def test_an_isolated_region_takes_a_strict_touch_only_without_overlapping_quorums() -> None:
+def test_an_isolated_region_takes_only_a_touch_without_overlapping_quorums() -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
-        us, cart = await simulation.connect_in("us"), eu.table("cart", strict=True)
+        us, cart = await simulation.connect_in("us"), eu.table("cart")
         for key in "refused", "local":
             await cart.put(key, "tea", ttl="10s")
         await simulation.passing(500)

@@ -45,7 +45,7 @@ def test_builtin_has_the_promised_ports_and_tables() -> None:
     ]
     assert [(t.name, t.id, t.n, t.r, t.w, t.conflict_rule, t.sloppy) for t in config.tables] == [
         ("cart", 1, 3, 2, 2, "siblings", True),
-        ("session", 2, 3, 2, 2, "lww", True),
+        ("session", 2, 3, 2, 2, "lww", False),
         ("catalog", 3, 3, 1, 2, "lww", True),
         ("document", 7, 3, 2, 2, "crdt", True),
         ("ledger", 8, 3, 2, 2, "strong", True),

@@ -323,7 +323,8 @@ async def _delete(
         is_partial = item.partial
         # Under `lww`, a tombstone also beats a value that a partial read has missed.
         if not (item.found or (is_partial and rule == "lww")):
-            if rule == "crdt" and covers_values(context):  # end an emptied document's expiry
+            # End an emptied document's expiry, or an `lww` value that was touched elsewhere.
+            if rule in ("crdt", "lww") and covers_values(context):
                 await table.delete(target.key, context, sort_key=target.sort_key, w=w)
             report = {
                 **target.as_json(),

@@ -124,7 +124,9 @@ class SplitScenario:
         await simulation.passing(KNOWN_MS)
         ended = [item for item in items if isinstance(item, Login) and self._rng.random() < 0.5]
         await asyncio.gather(*(self._call(CLIENTS[0], item, "end") for item in ended))
-        await asyncio.gather(*map(self._make_calls, items))
+        await asyncio.gather(
+            *(self._make_calls(it, is_idle=self._rng.random() < 0.5) for it in items)
+        )
         await simulation.passing(max(0, expiry_ms - simulation.world.now))
         await asyncio.gather(*map(self._make_calls, items))
         if cut == ISOLATION:
@@ -179,8 +181,13 @@ class SplitScenario:
     def _start(self, client: str, call) -> asyncio.Task:
         return asyncio.create_task(call, context=self._contexts[client])
 
-    async def _make_calls(self, item: Login | Cart) -> None:
-        for call in self._rng.choices(item.CALLS, k=CALLS):
+    async def _make_calls(self, item: Login | Cart, *, is_idle: bool = False) -> None:
+        """An idle cart is only touched, and once, so that its first value ends on one side."""
+        if is_idle and isinstance(item, Cart):
+            calls = [self._rng.choice(("touch", "get_and_touch"))]
+        else:
+            calls = self._rng.choices(item.CALLS, k=CALLS)
+        for call in calls:
             await self._call(self._rng.choice(CLIENTS), item, call)
 
     async def _read_during_return(self, items: list[Login | Cart]) -> None:

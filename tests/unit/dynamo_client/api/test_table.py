@@ -314,4 +314,6 @@ async def test_client_driven_read_hides_expired_values(db: Database) -> None:
     assert (await cart.get("bob")).values == [1]
     pass_minutes(db, 0)
     await cart.put("alice", 3, alice.context)
+    assert sorted((await cart.get("alice")).values) == [1, 3]  # The read did not show the first.
+    pass_minutes(db, 31)
     assert (await cart.get("alice")).value == 3
