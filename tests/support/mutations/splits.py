@@ -13,6 +13,12 @@ from dynamo_client import Table
 from dynamo_client._requests import coordinated, operations
 from mutations.mutation import Mutation
 
+_select_hidden = hidden_values._select_hidden
+
+
+def _spare_only_documents(record, rule, now_ms):
+    return _select_hidden(record, rule, now_ms) if rule == "crdt" else []
+
 
 def _touch_at_once(self, body, pr, place, w, deadline_ms):
     return self._send_touch(operations.TOUCH, body, pr, place, w, deadline_ms)
@@ -35,7 +41,7 @@ MUTATIONS = {
     "a context covers a hidden value": (
         Mutation(
             "An update erases a cart that was touched on the other side.",
-            ((hidden_values, "_select_hidden", lambda *_: []),),
+            ((hidden_values, "_select_hidden", _spare_only_documents),),
         ),
         SPLIT,
         "cart/.* has lost the products",

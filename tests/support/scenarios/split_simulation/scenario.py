@@ -124,11 +124,10 @@ class SplitScenario:
         await simulation.passing(KNOWN_MS)
         ended = [item for item in items if isinstance(item, Login) and self._rng.random() < 0.5]
         await asyncio.gather(*(self._call(CLIENTS[0], item, "end") for item in ended))
-        await asyncio.gather(
-            *(self._make_calls(it, is_idle=self._rng.random() < 0.5) for it in items)
-        )
+        idle = {item for item in items if isinstance(item, Cart) and self._rng.random() < 0.5}
+        await self._make_calls(items, idle, ("touch", "get_and_touch"))
         await simulation.passing(max(0, expiry_ms - simulation.world.now))
-        await asyncio.gather(*map(self._make_calls, items))
+        await self._make_calls(items, idle, ("add", "add", "remove"))
         if cut == ISOLATION:
             await self._read_during_return(items)
         for pair in [*self._cut]:
@@ -181,14 +180,15 @@ class SplitScenario:
     def _start(self, client: str, call) -> asyncio.Task:
         return asyncio.create_task(call, context=self._contexts[client])
 
-    async def _make_calls(self, item: Login | Cart, *, is_idle: bool = False) -> None:
-        """An idle cart is only touched, and once, so that its first value ends on one side."""
-        if is_idle and isinstance(item, Cart):
-            calls = [self._rng.choice(("touch", "get_and_touch"))]
-        else:
-            calls = self._rng.choices(item.CALLS, k=CALLS)
-        for call in calls:
-            await self._call(self._rng.choice(CLIENTS), item, call)
+    async def _make_calls(self, items: list, idle: set, idle_calls: tuple[str, ...]) -> None:
+        """An `idle` cart gets only one call, because later writes would hide what it lost."""
+
+        async def call_in_turn(item: Login | Cart) -> None:
+            calls, count = (idle_calls, 1) if item in idle else (item.CALLS, CALLS)
+            for call in self._rng.choices(calls, k=count):
+                await self._call(self._rng.choice(CLIENTS), item, call)
+
+        await asyncio.gather(*map(call_in_turn, items))
 
     async def _read_during_return(self, items: list[Login | Cart]) -> None:
         """The node regains all its peers at once, so it has no reason for a partial answer."""
