@@ -27,7 +27,6 @@ NAME_CHARS = 200
 _PLACES_KEPT = 30
 _SAMPLED = 100
 """The members of an object or array by which it is judged."""
-_OUTLINE_NAMES = 40_000
 
 _METADATA = re.compile(
     r"[@$_]?(?:meta|metadata|info|headers?|links|pag(?:e|ing|ination)|request|params|extensions"
@@ -146,46 +145,6 @@ def _is_id(name: str) -> bool:
 def is_wrapper_name(name: str) -> bool:
     """Return whether APIs use this name for a part of a response, so that it is hardly an id."""
     return any(pattern.fullmatch(name[:NAME_CHARS]) for pattern in (_WRAPPER, _METADATA))
-
-
-class Outline:
-    """The first names of a document that is streamed, without its values."""
-
-    def __init__(self) -> None:
-        self._document: Record = {}
-        self._names_left = _OUTLINE_NAMES
-
-    def add(self, names: Names, is_array: bool, has_rows: bool = False) -> bool:
-        """Note a value that is no object. Return False if the outline has no room for it."""
-        parent = self._document
-        for depth, name in enumerate(names, 1):
-            if name not in parent:
-                if not self._names_left:
-                    return False
-                self._names_left -= 1
-            if depth == len(names):
-                parent[name] = (_ROWS if has_rows else _KEYLESS) if is_array else True
-            else:
-                if not isinstance(parent.get(name), dict):
-                    parent[name] = {}
-                parent = parent[name]
-        return True
-
-    def search(self) -> RowSearch:
-        return RowSearch(self._document, is_row=bool)
-
-    def is_inside_row(self, names: Names) -> bool:
-        """Return whether a value that was added lies in a row of an object that is keyed by id."""
-        value: Any = self._document
-        for depth, name in enumerate(names[:-1]):
-            if isinstance(value, dict) and is_keyed_by_id(names[:depth], value):
-                return True
-            value = value.get(name) if isinstance(value, dict) else None
-        return False
-
-
-_ROWS: list[Record] = [{"is_row": True}]
-_KEYLESS: list[Record] = [{}]
 
 
 def format_path(names: Names) -> str:

@@ -4,7 +4,7 @@ Nested rows are searched for only in a single object that lacks the key field. O
 key field could import the orders' line items instead of the orders.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -17,7 +17,6 @@ from dynamo.toolkit.inputs.row_search import (
     NAME_CHARS,
     ROOT,
     Names,
-    Outline,
     Place,
     RowSearch,
     format_path,
@@ -102,15 +101,13 @@ def _read_path(scanner: Scanner, wanted: str, name_chars: int = NAME_CHARS) -> R
     levels = max(LEVELS, wanted.count(".") + 1)
     while char := scanner.peek():
         for _ in _step_through(scanner, "]") if char == "[" else [None]:  # an array of pages
-            line, is_found, outline = scanner.line, False, Outline()
+            line, is_found, outline = scanner.line, False, _Outline(lambda _: False)
             for names in _walk(scanner, levels, name_chars, is_wanted):
                 if scanner.peek() in ("[", "{") and is_wanted(names):
                     is_found = True
                     yield from _read_rows(scanner, names)
                     continue
-                if not is_found:
-                    outline.add(tuple(name[: NAME_CHARS + 1] for name in names), _is_array(scanner))
-                for _ in _step_over(scanner):
+                for _ in outline.visit(scanner, [names]):
                     scanner.take_object()
             if not is_found:
                 places = outline.search().list_places()
@@ -141,58 +138,69 @@ def _read_large(scanner: Scanner, is_row: IsRow, too_large: InputError) -> Rows:
 
     An object that is keyed by id is only suggested, because the unread part may hold the rows.
     """
-    chosen, left = None, _SEARCHED_VALUES
-    outline = _outline_window(scanner.copy_window(), is_row)
-    for names in _walk(scanner):
-        is_array, left = _is_array(scanner), left - 1
-        if chosen is None and is_row({".".join(names): None}):
-            raise _refuse_large(too_large, [])
-        is_outlined = outline.add(names, is_array)
-        if chosen is None and (left < 0 or not is_outlined):
-            raise _refuse_large(too_large, outline.search().list_places())
-        for index, _ in enumerate(_step_over(scanner)):
-            if is_array and index == 0 and _is_at_row(scanner, is_row):
-                outline.add(names, is_array, has_rows=True)
-                if chosen is not None:
-                    places = [*outline.search().keyed, Place(chosen), Place(names)]
-                    raise _refuse_choices(scanner, places)
-                _check_outside_rows(scanner, outline, names)
-                _report_array(scanner, chosen := names, outline.search().keyed)
-            if names == chosen:
-                yield scanner.line, scanner.take_row()
-            elif chosen is None and (left := left - 1) < 0:
-                raise _refuse_large(too_large, outline.search().list_places())
-            else:
-                scanner.take_object()
+    outline, window, chosen = _Outline(is_row), scanner.copy_window(), None
+    with suppress(InputError):  # The text in memory shows what follows an array. It ends anywhere.
+        for _ in islice(outline.visit(window, _walk(window)), _SEARCHED_VALUES):
+            window.take_object()
+    for count, (names, starts_rows) in enumerate(outline.visit(scanner, _walk(scanner))):
+        if chosen is None and (count > _SEARCHED_VALUES or is_row({".".join(names): None})):
+            break
+        if starts_rows and chosen is not None:
+            raise _refuse_choices(scanner, [*outline.search().keyed, Place(chosen), Place(names)])
+        if starts_rows:
+            outline.check_only_choice(scanner)
+            _report_array(scanner, chosen := names, outline.search().keyed)
+        if names == chosen:
+            yield scanner.line, scanner.take_row()
+        else:
+            scanner.take_object()
     if chosen is None:
         raise _refuse_large(too_large, outline.search().list_places())
-    _check_outside_rows(scanner, outline, chosen)  # with the siblings that came after the window
+    outline.check_only_choice(scanner)  # with the siblings that came after the window
     yield from _read_path(scanner, ".".join(chosen))
 
 
-def _outline_window(window: Scanner, is_row: IsRow) -> Outline:
-    """Outline the text that is in memory, to see what follows an array before it is chosen."""
-    outline = Outline()
+class _Outline:
+    """The first names of a document that is streamed, without its values."""
 
-    def skip_values() -> Iterator[None]:
-        for names in _walk(window):
-            outline.add(names, is_array := _is_array(window))
-            yield
-            for index, _ in enumerate(_step_over(window)):
-                if is_array and index == 0 and _is_at_row(window, is_row):
-                    outline.add(names, is_array, has_rows=True)
-                window.take_object()
-                yield
+    def __init__(self, is_row: IsRow) -> None:
+        self._is_row = is_row
+        self._document: Record = {}
+        self._names_left = 2 * _SEARCHED_VALUES
 
-    with suppress(InputError):  # the window ends anywhere
-        for _ in islice(skip_values(), _SEARCHED_VALUES):
-            pass
-    return outline
+    def visit(self, scanner: Scanner, places: Iterable[Names]) -> Iterator[tuple[Names, bool]]:
+        """Stop before the value at each place, or before each element of an array there.
 
+        The caller consumes it, and is told whether it is the first of an array of rows.
+        """
+        for names in places:
+            is_array = _is_array(scanner)
+            self._add(names, [{}] if is_array else True)
+            for index, _ in enumerate(_step_through(scanner, "]") if is_array else [None]):
+                is_first = is_array and index == 0 and scanner.peek() == "{"
+                if starts_rows := is_first and self._is_row(scanner.look()[0]):
+                    self._add(names, [{"is_row": True}])
+                yield names, starts_rows
 
-def _check_outside_rows(scanner: Scanner, outline: Outline, names: Names) -> None:
-    if outline.is_inside_row(names):
-        raise _refuse_choices(scanner, outline.search().list_places())
+    def search(self) -> RowSearch:
+        return RowSearch(self._document, is_row=bool)
+
+    def check_only_choice(self, scanner: Scanner) -> None:
+        if len(choices := self.search().list_choices()) > 1:
+            raise _refuse_choices(scanner, choices)
+
+    def _add(self, names: Names, value: object) -> None:
+        parent = self._document
+        for depth, whole_name in enumerate(names, 1):
+            name = whole_name[: NAME_CHARS + 1]
+            self._names_left -= name not in parent
+            if self._names_left < 0:
+                return
+            if depth == len(names):
+                parent[name] = value
+            elif not isinstance(parent.get(name), dict):
+                parent[name] = {}
+            parent = parent[name]
 
 
 def _walk(
@@ -224,15 +232,6 @@ def _take_name(scanner: Scanner) -> str:
 
 def _is_array(scanner: Scanner) -> bool:
     return scanner.peek() == "["
-
-
-def _is_at_row(scanner: Scanner, is_row: IsRow) -> bool:
-    return scanner.peek() == "{" and is_row(scanner.look()[0])
-
-
-def _step_over(scanner: Scanner) -> Iterator[None]:
-    """Stop before each element of an array, or once before another value."""
-    return _step_through(scanner, "]") if _is_array(scanner) else iter([None])
 
 
 def _step_through(scanner: Scanner, closing: str) -> Iterator[None]:
