@@ -313,6 +313,8 @@ def import_table(
     rows: str | None = None,
     skip_invalid: bool = False,
     dry_run: bool = False,
+    skip_totals: bool = False,
+    types: Mapping[str, str] | None = None,
 ) -> int:
     """Write a file's rows over the stored items, and return the number of unexpired rows.
 
@@ -325,13 +327,17 @@ def import_table(
     `key`: for a file that is not an export, the field (or dotted path) that holds each record's
       key. The whole record becomes the item's value.
     `sort_key`: the field that holds the sort key.
-    `encoding`: the text encoding; by default it is detected.
+    `encoding`: the text encoding; by default UTF-8.
     `ignore_ttl`: True to drop the file's expiry times.
-    `keep_totals`: True to also import summary rows, such as a spreadsheet's row of totals.
+    `keep_totals`: True to import CSV and XLSX rows that may hold totals or units. By default, a
+      file with such a row is refused.
     `rows`: the dotted path at which a JSON file holds its rows, either as an array or as an object
       keyed by id. By default, the path is detected.
     `skip_invalid`: True to log invalid rows and import the others.
     `dry_run`: True to check and count the rows without writing any.
+    `skip_totals`: True to leave out the rows that may hold totals or units.
+    `types`: the types of CSV or XLSX columns, such as `{"price": "decimal", "day": "date:dmy"}`.
+      Other CSV columns stay text.
     """
     return db.wait(
         lambda: backups.import_table(
@@ -347,5 +353,7 @@ def import_table(
             rows=rows,
             skip_invalid=skip_invalid,
             dry_run=dry_run,
+            skip_totals=skip_totals,
+            types=types,
         )
     )

@@ -21,7 +21,7 @@ from dynamo.encryption.errors import KeyFileError
 from dynamo.encryption.keyring import KEY_BYTES, KEY_IDS, Key, Keyring
 from dynamo.toolkit.inputs.errors import InputError, warn
 from dynamo.toolkit.inputs.json_files import parse_json
-from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.inputs.text import read_text
 from dynamo.toolkit.process.files import create_directory, create_private_file, replace_private_file
 from dynamo.toolkit.process.platforms import require_posix
 

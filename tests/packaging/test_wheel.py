@@ -30,7 +30,6 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 DOWNLOADS = pytest.mark.long
 """The mark of extras that the development environment lacks."""
 OPTIONAL_MODULES = {
-    "dynamo.toolkit.inputs.dates": "bench",
     "dynamo.toolkit.staleness.histograms": "bench",
     "dynamo.toolkit.staleness.regions": "bench",
     "dynamo.toolkit.staleness.store": "bench",

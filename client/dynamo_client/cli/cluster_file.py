@@ -11,7 +11,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.model.types import NodeId
 from dynamo.toolkit.cluster_file.parser import load
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.inputs.text import read_text
 from dynamo.toolkit.inputs.yaml_files import parse_yaml
 from dynamo_client.cli.output import print_text
 

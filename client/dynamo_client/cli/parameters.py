@@ -13,6 +13,9 @@ Blind = Annotated[
 Strict = Annotated[
     bool, typer.Option("--strict", help="Use only the key's owners, not fallback nodes.")
 ]
+Encoding = Annotated[
+    str, typer.Option(metavar="NAME", help="The input's text encoding, such as cp1252 or utf-16.")
+]
 OwnerQuorum = Annotated[
     int | None,
     typer.Option("--pr", metavar="PR", help="How many of the R answers must come from owners."),

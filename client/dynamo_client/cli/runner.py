@@ -16,7 +16,7 @@ from dynamo.errors import DynamoError, InvalidRequest
 from dynamo.model.system_tables import refuse_direct_write
 from dynamo.security.access_keys import AccessKey, redact
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.inputs.text import read_text
 from dynamo.toolkit.terminal.output_thread import queue_output
 from dynamo.wire.tls import Tls
 from dynamo_client._cluster.connections import is_administrative

@@ -2,10 +2,10 @@
 
 import reprlib
 import sys
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -13,21 +13,19 @@ from dynamo.errors import InvalidRequest
 from dynamo.toolkit.inputs.dynamodb import DataFile, list_data_files
 from dynamo.toolkit.inputs.errors import BadRecord, InputError, warn
 from dynamo.toolkit.inputs.parquet_columns import drop_added_fields
+from dynamo.toolkit.inputs.parquet_files import read_parquet
 from dynamo.toolkit.inputs.parquet_folders import FolderColumns, find_folder_columns, list_parts
-from dynamo.toolkit.inputs.records import (
-    Record,
-    find_field,
-    list_fields,
-    read_records,
-    respell_fields,
-)
+from dynamo.toolkit.inputs.parquet_probe import RowProbe
+from dynamo.toolkit.inputs.records import Record, find_field, list_fields, respell_fields
 from dynamo.toolkit.inputs.source import Source, open_source
-from dynamo.toolkit.inputs.tables import MissingColumns
-from dynamo.toolkit.inputs.totals import Records, skip_totals
-from dynamo.toolkit.inputs.wrapped_rows import KeyedRow, read_wrapped
+from dynamo.toolkit.inputs.tables import MissingColumns, read_table
+from dynamo.toolkit.inputs.totals import screen_totals
+from dynamo.toolkit.inputs.wrapped_rows import KeyedRow, Rows, read_wrapped
+from dynamo_client.transfer.column_types import convert_records
 from dynamo_client.transfer.csv_format import parse_cells
 from dynamo_client.transfer.dynamodb import convert_item, is_delete_request, list_items
 from dynamo_client.transfer.export_files import STDIO, translate_os_errors
+from dynamo_client.transfer.held_rows import hold_rows
 from dynamo_client.transfer.key_fields import find_value, read_key
 from dynamo_client.transfer.parquet_format import parse_columns
 from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
@@ -56,6 +54,8 @@ class ImportOptions:
     rows: str | None = None
     skip_invalid: bool = False
     dry_run: bool = False
+    skip_totals: bool = False
+    types: Mapping[str, str] | None = None
 
 
 class RowReader:
@@ -75,7 +75,10 @@ class RowReader:
         """
         if options.sort_key is not None and options.key is None:
             raise InvalidRequest("--sort-key needs --key")
+        if options.keep_totals and options.skip_totals:
+            raise InvalidRequest("give either --keep-totals or --skip-totals")
         self._options = options
+        self._probe = RowProbe()
         self._check, self._named_fields = check, named_fields
         self._misspelled: set[str] = set()
         self._key, self._key_hint = options.key, _KEY_HINT
@@ -94,7 +97,7 @@ class RowReader:
     def read(self, name: str) -> Generator[Row]:
         """Yield the rows in order. Raises InvalidRequest with the position of a bad record."""
         try:
-            with translate_os_errors(name):
+            with translate_os_errors(name), closing(self._probe):
                 yield from filter(None, self._read_files(name))
         except MissingColumns as error:
             raise InvalidRequest(f"{error}; {self._key_hint}") from None
@@ -102,21 +105,19 @@ class RowReader:
             raise InvalidRequest(str(error)) from None
 
     def _read_files(self, name: str) -> Iterator[Row | None]:
+        encoding = self._options.encoding or "utf-8"
         if name == STDIO:
-            with open_source(sys.stdin.buffer, self._options.encoding) as source:
-                yield from self._read_source(source)
+            with open_source(sys.stdin.buffer, encoding) as source:
+                yield from self._read_source({}, source)
             return
         for file, columns in _list_files(Path(name)):
-            yield from file.read(partial(self._read_part, columns), self._options.encoding)
+            yield from replace(file, encoding=encoding).read(partial(self._read_source, columns))
 
-    def _read_part(self, columns: FolderColumns, source: Source) -> Iterator[Row | None]:
-        return self._read_source(replace(source, folder_columns=columns))
-
-    def _read_source(self, source: Source) -> Iterator[Row | None]:
+    def _read_source(self, columns: FolderColumns, source: Source) -> Iterator[Row | None]:
         """Yield None for a skipped row, which a manifest counts too."""
         source = replace(source, marks_bad_records=True)
         unit = "row" if source.format in ("parquet", "xlsx") else "line"
-        for number, record in self._drop_totals(source, self._read_records(source)):
+        for number, record in self._read_records(columns, source):
             place = f"{source.name}, {unit} {number}"
             try:
                 items = None if isinstance(record, KeyedRow) else list_items(record)
@@ -129,12 +130,27 @@ class RowReader:
                 error.args = (f"{place}: {error}",)
                 raise
 
-    def _read_records(self, source: Source) -> Records:
+    def _read_records(self, columns: FolderColumns, source: Source) -> Rows:
+        if self._options.types and source.format in ("json", "parquet"):
+            raise InvalidRequest(f"{source.name} is not CSV or XLSX; omit --type")
         if source.format == "json":
             return read_wrapped(source, self._options.rows, self._is_row, self._has_exact_numbers)
         if self._options.rows is not None:
             raise InvalidRequest(f"{source.name} is not JSON; omit --rows")
-        return read_records(source, *self._list_headers())
+        if source.format == "parquet":
+            return enumerate(read_parquet(source, self._probe, columns), 1)
+        return self._read_table(source)
+
+    def _read_table(self, source: Source) -> Rows:
+        table = read_table(source, *self._list_headers())
+        if table.has(["value_format"]):  # from `dynamo export`, so every row is data
+            if self._options.types:
+                raise InvalidRequest(f"{source.name} is an export, which has types; omit --type")
+        elif self._options.skip_totals:
+            table = replace(table, rows=screen_totals(table, partial(warn, source.name)))
+        elif not self._options.keep_totals:
+            table = replace(table, rows=hold_rows(source.name, screen_totals(table, None)))
+        return convert_records(table, self._options.types or {})
 
     def _list_headers(self) -> list[Sequence[str]]:
         """Return the alternative sets of fields that a row needs; each starts with the key."""
@@ -185,16 +201,6 @@ class RowReader:
                 problem = f"the table's key, index or TTL uses `{name}`, and ignores `{field}`"
                 warn(source.name, f"{problem}; rename that field")
         return record
-
-    def _drop_totals(self, source: Source, records: Records) -> Records:
-        """Skip a report's totals. The files of `dynamo export` have none, whatever their keys."""
-        if source.format not in ("text", "xlsx") or self._options.keep_totals:
-            return records
-        first = list(islice(records, 1))
-        records = chain(first, records)
-        if first and find_field(first[0][1], "value_format"):
-            return records
-        return skip_totals(source, records, "--keep-totals imports such rows")
 
     def _choose_key(self, source: Source, record: Record, is_dynamodb: bool) -> None:
         """A record without any key field leaves the choice to the next one."""

@@ -29,7 +29,7 @@ from dynamo.model.pr import check_given_pr
 from dynamo.model.types import NodeId
 from dynamo.toolkit.cluster_file.yaml_tree import ConfigFileError, read_tree
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.inputs.text import read_text
 
 Section = dict[str, Any]
 

@@ -1,17 +1,13 @@
 """Parse dates and times as spreadsheets and databases write them.
 
-In retail data sets, a date may be in ISO 8601 or a local notation, or be a spreadsheet serial
-number or a Unix time. For an ambiguous date such as `1/2/2011`, the file's other dates decide the
-order of day and month. If those are ambiguous too, the period that the data set covers decides the
-order. If that does not settle it either, the date is refused.
+A date may be in ISO 8601 or a local notation, or be a spreadsheet serial number or a Unix time. For
+one such as `1/2/2011`, the caller must know the order of day and month.
 """
 
 import re
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-
-from dateutil import parser
 
 from dynamo.toolkit.inputs.numbers import strip_cell
 
@@ -24,10 +20,15 @@ class AmbiguousDate(ValueError):
 
 
 def parse_datetime(cell: object, day_first: bool | None = None) -> datetime:
+    """Like `parse_zoned_datetime`, but naive: a time with an offset is converted to UTC."""
+    return parse_zoned_datetime(cell, day_first).replace(tzinfo=None)
+
+
+def parse_zoned_datetime(cell: object, day_first: bool | None = None) -> datetime:
     """Parse ISO 8601, a local notation, a spreadsheet serial number or Unix time (s or ms).
 
-    The result is naive; a time with an offset is converted to UTC. Raises AmbiguousDate for a date
-    such as 1/2/2010 if `day_first` is None, and ValueError for anything that is not a whole date.
+    The result is in UTC if the cell has an offset, and naive otherwise. Raises AmbiguousDate for a
+    date such as 1/2/2010 if `day_first` is None, and ValueError for anything but a whole date.
     """
     text = strip_cell(cell)
     if found := _YEAR_LAST.match(text):
@@ -37,7 +38,7 @@ def parse_datetime(cell: object, day_first: bool | None = None) -> datetime:
             raise ValueError(f"{text!r} does not fit the file's date order; write YYYY-MM-DD")
     try:
         moment = _parse(text, day_first=bool(found and day_first))
-        return moment.astimezone(UTC).replace(tzinfo=None) if moment.tzinfo else moment
+        return moment.astimezone(UTC) if moment.tzinfo else moment
     except ValueError, ArithmeticError:
         raise ValueError(f"{text!r} is not a date; write YYYY-MM-DD HH:MM:SS") from None
 
@@ -64,6 +65,8 @@ def _parse(text: str, day_first: bool) -> datetime:
         return datetime.fromtimestamp(int(text) / 1000, UTC)
     with suppress(ValueError):
         return datetime.fromisoformat(text)
+    from dateutil import parser  # which the client does not require
+
     # dateutil fills missing parts from `default`, so two defaults expose an incomplete date.
     moment = parser.parse(text, default=datetime(2000, 1, 1), dayfirst=day_first)
     if moment != parser.parse(text, default=datetime(2004, 3, 2), dayfirst=day_first):

@@ -2,29 +2,25 @@
 
 Every importer lists an export with `Export`, and reads its files with `DataFile.read`.
 
-Import checks an export's directory against its manifests. It verifies each data file's checksum
-before it imports that file's first row. If you have decompressed a file, its checksum no longer
-applies and is not checked. After the last row, import compares the number of items with the
-manifest's.
+A data file's checksum is verified before its first row, unless the user has decompressed the file.
+Its number of items is compared with the manifest's after the last row.
 """
 
-import io
 import os
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from hashlib import file_digest, md5
 from pathlib import Path
-from typing import IO, Any, Protocol, TypeVar
+from typing import IO, Any, Protocol
 
 from dynamo.toolkit.inputs.compression import is_compressed
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.json_files import read_objects
+from dynamo.toolkit.inputs.json_files import parse_json
 from dynamo.toolkit.inputs.source import ION_UNSUPPORTED, Source, open_source
-
-T = TypeVar("T")
+from dynamo.toolkit.inputs.text import decode_text
 
 CURSOR_FIELDS = frozenset({"LastEvaluatedKey", "NextToken"})
 FILES, SUMMARY = "manifest-files.json", "manifest-summary.json"
@@ -68,10 +64,10 @@ class DataFile:
     folder: Folder = LocalFolder()
     item_count: int | None = None
     checksum: str | None = None
+    encoding: str | None = None
+    """See `Source.encoding`."""
 
-    def read(
-        self, parse: Callable[[Source], Iterable[T]], encoding: str | None = None
-    ) -> Iterator[T]:
+    def read[T](self, parse: Callable[[Source], Iterable[T]]) -> Iterator[T]:
         """Yield what `parse` does, which is one value for each item. Raises InputError.
 
         The checksum is checked first, and the count at the end.
@@ -79,7 +75,7 @@ class DataFile:
         count = 0
         with self.folder.open(self.name) as file:
             self._verify(file)
-            with open_source(file, encoding, self.name) as source:
+            with open_source(file, self.encoding, self.name) as source:
                 for entry in parse(source):
                     count += 1
                     yield entry
@@ -116,8 +112,7 @@ class Export:
         """Empty if there is none."""
         if not self.folder.has(self.prefix + SUMMARY):
             return {}
-        with self._open(SUMMARY) as source:
-            return next((summary for _, summary in read_objects(source)), {})
+        return _parse_object(self._read(SUMMARY), self.prefix + SUMMARY, None)
 
     def find_problem(self, *, reads_ion: bool = False) -> str:
         """Return why it cannot be imported, or an empty string."""
@@ -133,18 +128,20 @@ class Export:
         if problem := self.find_problem(reads_ion=reads_ion):
             raise InputError(self.prefix, None, problem)
         listed: dict[str, DataFile] = {}
-        with self._open(FILES) as source:
-            for line, entry in read_objects(source):
-                file = self._parse_entry(entry, line)
+        manifest = self.prefix + FILES
+        lines = self._read(FILES).rstrip().split("\n", DATA_FILES_MAX)
+        if len(lines) > DATA_FILES_MAX:
+            problem = f"it lists over {DATA_FILES_MAX:,} files; import them in parts"
+            raise InputError(manifest, None, problem)
+        for line, text in enumerate(lines, 1):
+            if text.strip():
+                file = self._parse_entry(_parse_object(text, manifest, line), line)
                 if listed.setdefault(file.name, file) is not file:
-                    raise InputError(source.name, line, f"{file.name} is listed twice")
-                if len(listed) > DATA_FILES_MAX:
-                    problem = f"it lists over {DATA_FILES_MAX:,} files; import them in parts"
-                    raise InputError(source.name, line, problem)
+                    raise InputError(manifest, line, f"{file.name} is listed twice")
         total = sum(file.item_count or 0 for file in listed.values())
         if (expected := self.summary.get("itemCount", total)) != total:
             problem = f"it lists {total} items, but {SUMMARY} has {expected!r:.30}"
-            raise InputError(source.name, None, f"{problem}; {_INCOMPLETE}")
+            raise InputError(manifest, None, f"{problem}; {_INCOMPLETE}")
         return [self._locate(file) for name, file in listed.items() if name.startswith(prefix)]
 
     def _parse_entry(self, entry: dict[str, Any], line: int) -> DataFile:
@@ -164,14 +161,25 @@ class Export:
             return replace(file, name=decompressed, checksum=None)
         raise InputError(self.prefix + FILES, None, f"{file.name} is missing; {_INCOMPLETE}")
 
-    @contextmanager
-    def _open(self, manifest: str) -> Iterator[Source]:
+    def _read(self, manifest: str) -> str:
         name = self.prefix + manifest
-        with self.folder.open(name) as file, open_source(file, name=name) as source:
-            content = source.stream.read(MANIFEST_BYTES_MAX + 1)
+        with self.folder.open(name) as file:
+            content = file.read(MANIFEST_BYTES_MAX + 1)
         if len(content) > MANIFEST_BYTES_MAX:
             raise InputError(name, None, f"a manifest can have {MANIFEST_BYTES_MAX >> 20} MiB")
-        yield replace(source, stream=io.BytesIO(content), chars_max=_ENTRY_CHARS)
+        return decode_text(content, name)
+
+
+def _parse_object(text: str, name: str, line: int | None) -> dict[str, Any]:
+    if len(text) > _ENTRY_CHARS:
+        raise InputError(name, line, f"longer than {_ENTRY_CHARS:,} characters; {_INCOMPLETE}")
+    try:
+        value = parse_json(text)
+    except ValueError as error:
+        raise InputError(name, line, f"invalid JSON: {error}; {_INCOMPLETE}") from None
+    if not isinstance(value, dict):
+        raise InputError(name, line, f"expected a JSON object; {_INCOMPLETE}")
+    return value
 
 
 def extract_items(record: dict[str, Any]) -> list[Any] | None:

@@ -12,7 +12,8 @@ from typing import Any
 
 from dynamo.toolkit.inputs.errors import BadRecord, InputError
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, JsonMeter, is_dense_json
-from dynamo.toolkit.inputs.source import PIECE_CHARS, Source, read_text
+from dynamo.toolkit.inputs.source import PIECE_CHARS, Source
+from dynamo.toolkit.inputs.text import read_text
 
 DEPTH_MAX = 512
 """Deeper values would exhaust Python's stack when they are encoded or printed."""
@@ -65,9 +66,9 @@ def raise_manifest_limit(limit_bytes: int) -> int:
     return max(limit_bytes, int(text) << 20)
 
 
-def read_json(file: Path) -> Any:
+def read_json(file: Path, encoding: str | None = None) -> Any:
     """Return the one JSON value in a file. Raises ValueError or OSError."""
-    return parse_json(read_text(file))
+    return parse_json(read_text(file, encoding))
 
 
 def read_objects(

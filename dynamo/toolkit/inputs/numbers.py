@@ -1,8 +1,6 @@
 """Parse numbers as spreadsheets write them, refusing those with two readings.
 
-In the workload traces that `dynamo-bench` reads and the retail data sets that `dynamo-shop learn`
-reads, numbers may have decimal commas, thousands separators and currency signs. An ambiguous number
-is refused.
+A number may have a decimal comma, thousands separators and a currency sign.
 """
 
 import re
@@ -36,6 +34,14 @@ def parse_decimal(cell: object, separator: str = ",") -> Decimal:
     if (number := Decimal(text)) and number.adjusted() >= DIGITS_MAX:
         raise ValueError(f"{cell!r} is too large; a number can have {DIGITS_MAX} digits")
     return number
+
+
+def parse_marked_decimal(cell: object, mark: str | None) -> Decimal | None:
+    """Like `parse_decimal`, but the decimal `mark` decides `1,234` and `1.234`; None without it."""
+    text = _normalize(cell)
+    if not _ONE_GROUP.fullmatch(text):
+        return parse_decimal(cell)
+    return None if mark is None else Decimal(re.sub("[.,]", "." if mark in text else "", text))
 
 
 def parse_integer(cell: object, separator: str = ",") -> int:

@@ -7,7 +7,7 @@ evenly spaced integers, the unit of a period, and which ends of an interval are 
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime
 from functools import cache, partial
@@ -62,7 +62,7 @@ def drop_added_fields(record: dict[str, Any], known: Iterable[str]) -> dict[str,
 
 
 def complete_rows(
-    source: Source, file: Any, rows: Iterable[dict[str, Any]]
+    source: Source, file: Any, rows: Iterable[dict[str, Any]], folder_columns: Mapping[str, object]
 ) -> Iterator[dict[str, Any]]:
     """Yield the rows of a `ParquetFile`, each with all its fields."""
     names = file.schema_arrow.names
@@ -71,12 +71,12 @@ def complete_rows(
         described = {
             each.get("field_name", each["name"]): each for each in metadata.get("columns", ())
         }
-        constants = _convert_folder_columns(source, names, described)
+        constants = _convert_folder_columns(folder_columns, names, described)
         index = _find_index(source, metadata, [*names, *constants], file.metadata.num_rows)
         converters = _choose_converters(source, names, described)
     except ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError:
         warn(source.name, "its pandas metadata is damaged, so any index or period in it is lost")
-        constants = _convert_folder_columns(source, names, {})
+        constants = _convert_folder_columns(folder_columns, names, {})
         index = {}
         converters = {}
 
@@ -95,10 +95,10 @@ def complete_rows(
 
 
 def _convert_folder_columns(
-    source: Source, stored: list[str], described: dict[str, Any]
+    folder_columns: Mapping[str, object], stored: list[str], described: dict[str, Any]
 ) -> dict[str, Any]:
     columns: dict[str, Any] = {}
-    for name, value in source.folder_columns.items():
+    for name, value in folder_columns.items():
         if name in stored:
             continue
         columns[name] = value

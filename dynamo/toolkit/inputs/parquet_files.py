@@ -5,14 +5,14 @@ a whole column of its row group, so pages have their own budget, which grows wit
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import repeat
 from typing import Any
 
 from dynamo.toolkit.inputs import sizes
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.parquet_columns import complete_rows
-from dynamo.toolkit.inputs.parquet_probe import BUFFER_BYTES, COPIES, RowProbe
+from dynamo.toolkit.inputs.parquet_probe import BUFFER_BYTES, COPIES, ProbeRequest, RowProbe
 from dynamo.toolkit.inputs.parquet_values import RowConverter
 from dynamo.toolkit.inputs.source import Source
 from dynamo.toolkit.process.extras import format_install_line
@@ -26,8 +26,10 @@ _BATCH_ROWS = 1024
 _BATCH_VALUES = 1 << 18
 
 
-def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
-    """Yield the rows by column name. Raises InputError."""
+def read_parquet(
+    source: Source, probe: RowProbe, folder_columns: Mapping[str, object]
+) -> Iterator[dict[str, Any]]:
+    """Yield the rows by column name, with the columns that folders add. Raises InputError."""
     try:
         import pyarrow.parquet
     except ModuleNotFoundError:
@@ -38,9 +40,7 @@ def read_parquet(source: Source) -> Iterator[dict[str, Any]]:
             names = file.schema_arrow.names
             if len(set(names)) < len(names):
                 raise ValueError(f"column names repeat in {names}")
-            page_bytes = _choose_page_bytes(source, file)
-            with RowProbe(source.stream, sizes.RECORD_MEMORY_BYTES_MAX, page_bytes) as probe:
-                yield from complete_rows(source, file, _read_rows(source, file, probe))
+            yield from complete_rows(source, file, _read_rows(source, file, probe), folder_columns)
     except InputError:
         raise
     except (IndexError, OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
@@ -77,8 +77,9 @@ def _read_rows(source: Source, file: Any, probe: RowProbe) -> Iterator[dict[str,
         name for name in file.schema_arrow.names if any(path.startswith(name) for path in paths)
     ]
     coarse_file = _open_file(source, coerce_int96_timestamp_unit="ms") if paths else None
+    page_bytes = _choose_page_bytes(source, file)
     for index in range(file.num_row_groups):
-        batch_rows = _choose_batch_rows(source, file, probe, index, number)
+        batch_rows = _choose_batch_rows(source, file, probe, index, number, page_bytes)
         options = {"batch_size": batch_rows, "row_groups": [index], "use_threads": False}
         twins = coarse_file.iter_batches(columns=int96_names, **options) if coarse_file else None
         for batch, twin in zip(file.iter_batches(**options), twins or repeat(None), strict=False):
@@ -91,7 +92,9 @@ def _read_rows(source: Source, file: Any, probe: RowProbe) -> Iterator[dict[str,
                 yield from converter.convert(part, twin and twin.slice(start, step))
 
 
-def _choose_batch_rows(source: Source, file: Any, probe: RowProbe, index: int, before: int) -> int:
+def _choose_batch_rows(
+    source: Source, file: Any, probe: RowProbe, index: int, before: int, page_bytes: int
+) -> int:
     """Return a safe batch size for a row group, after `before` rows. Raises InputError."""
     group, memory = file.metadata.row_group(index), sizes.RECORD_MEMORY_BYTES_MAX
     values = sum(group.column(at).num_values for at in range(group.num_columns))
@@ -99,10 +102,12 @@ def _choose_batch_rows(source: Source, file: Any, probe: RowProbe, index: int, b
     if mean > memory // sizes.ELEMENT_BYTES or mean_bytes > memory // COPIES:
         raise _too_many(source, f"row {before + 1} or one of the next")
     batch_rows = min(_BATCH_VALUES // max(mean, 1), memory // COPIES // max(mean_bytes, 1))
-    batch_rows, row = probe.decode(index, min(max(batch_rows, 1), _BATCH_ROWS))
+    batch_rows = min(max(batch_rows, 1), _BATCH_ROWS)
+    path = os.path.abspath(source.stream.name)
+    batch_rows, row = probe.decode(ProbeRequest(path, index, batch_rows, memory, page_bytes))
     if row is None:
         return batch_rows
-    if _PAGE_COPIES * group.total_byte_size > memory + probe.page_bytes:
+    if _PAGE_COPIES * group.total_byte_size > memory + page_bytes:
         problem = (
             f"rows {before + 1:,} to {before + group.num_rows:,} expand to "
             f"{group.total_byte_size >> 20:,} MiB, which is too much for so small a file; "

@@ -3,26 +3,23 @@
 A file's metadata can understate its pages, and pyarrow cannot be told to give up on a row. The
 probe finds a batch size that is safe, or a row that would exhaust the importer.
 
-The child reads lines of `GROUP BATCH_ROWS`. It answers -1 if the group fits. Otherwise it answers
-with the first row of the batch that does not, and exits. A thread enforces both limits, because
-Windows has no `setrlimit`, and macOS does not limit memory with it.
+One child serves a whole import, and reads a `ProbeRequest` from each line. It answers -1 if the
+group fits. Otherwise it answers with the first row of the batch that does not, and exits. A thread
+enforces both limits, because Windows has no `setrlimit`, and macOS does not limit memory with it.
 """
 
-import io
+import json
 import os
-import shutil
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
-from tempfile import TemporaryFile
 from threading import Event, Lock, Thread
-from typing import IO, Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
-if sys.platform == "win32":
-    import msvcrt
-else:
+if sys.platform != "win32":
     import resource
 
 BATCH_CPU_S = 4.0
@@ -43,129 +40,105 @@ _INTERPRETER_STATUSES = (0, 1, 2)
 """Python's own exit statuses, which say nothing about the file."""
 
 
-class RowProbe(ExitStack):
-    """Probes the row groups of one seekable stream, with `memory` bytes beside the pages'."""
+class ProbeRequest(NamedTuple):
+    """A row group to decode with `memory_bytes`, beside the `page_bytes` for its pages."""
 
-    def __init__(self, stream: IO[bytes], memory: int, page_bytes: int) -> None:
-        super().__init__()
-        self._stream, self._memory, self.page_bytes = stream, memory, page_bytes
+    path: str
+    group: int
+    batch_rows: int
+    memory_bytes: int
+    page_bytes: int
+
+
+class RowProbe:
+    """The parent's side. The child starts with the first request, and again after a refusal."""
+
+    def __init__(self) -> None:
         self._child: subprocess.Popen[bytes] | None = None
-        self.callback(self._stop)
 
-    def decode(self, group: int, batch_rows: int) -> tuple[int, int | None]:
+    def decode(self, request: ProbeRequest) -> tuple[int, int | None]:
         """Return a batch size that fits, and the first row that never does. Raises OSError.
 
         There is no such row if the group is malformed, which the caller then meets.
         """
-        file = self._find_descriptor()
-        position = os.lseek(file, 0, os.SEEK_CUR)  # The child shares it.
-        try:
-            # A batch of valid rows may be too large as well.
-            for size in dict.fromkeys((batch_rows, max(batch_rows // 32, 1), 1)):
-                self._child = self._child or _start_child(file, self._memory, self.page_bytes)
-                if (row := _ask_child(self._child, group, size)) == _FITS:
-                    return size, None
-                self._stop()
-                if row is None:
-                    return 1, 0
-            return 1, row
-        finally:
-            os.lseek(file, position, os.SEEK_SET)
+        # A batch of valid rows may be too large as well.
+        for size in dict.fromkeys((request.batch_rows, max(request.batch_rows // 32, 1), 1)):
+            if (row := self._ask(request._replace(batch_rows=size))) == _FITS:
+                return size, None
+            self.close()
+            if row is None:
+                return 1, 0
+        return 1, row
 
-    def _find_descriptor(self) -> int:
-        """Copy the stream to a temporary file, unless it is a file."""
-        if not isinstance(getattr(self._stream, "raw", None), io.FileIO):
-            copy = self.enter_context(TemporaryFile())  # noqa: SIM115
-            self._stream.seek(0)
-            shutil.copyfileobj(self._stream, copy)
-            copy.flush()
-            self._stream = copy
-        return self._stream.fileno()
-
-    def _stop(self) -> None:
+    def close(self) -> None:
         if self._child is not None:
             with self._child:
                 self._child.kill()
             self._child = None
 
-
-def _start_child(file: int, memory: int, page_bytes: int) -> subprocess.Popen[bytes]:
-    import pyarrow
-
-    major = int(pyarrow.__version__.partition(".")[0])
-    needs_numpy = major < 18
-    slow_imports = ["pandas"] if needs_numpy else ["pandas", "numpy"]
-    inheritance: dict[str, Any]
-    copy = os.dup(file)  # The file may be standard input, which is a pipe in the child.
-    try:
-        if sys.platform == "win32":
-            handle = msvcrt.get_osfhandle(copy)
-            os.set_handle_inheritable(handle, True)
-            startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": [handle]})
-            inheritance = {"startupinfo": startup}
-        else:
-            handle, inheritance = copy, {"pass_fds": [copy]}
-        return subprocess.Popen(
-            [
-                sys.executable,
-                "-P",
-                __file__,
-                *map(str, (handle, memory, page_bytes)),
-                *slow_imports,
-            ],
+    def _ask(self, request: ProbeRequest) -> int | None:
+        """Return the child's answer, or None if it ran out of time or crashed. Raises OSError."""
+        child = self._child = self._child or subprocess.Popen(
+            [sys.executable, "-P", __file__],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env=os.environ | _LEAN | {"PYTHONPATH": os.pathsep.join(sys.path)},
-            **inheritance,
         )
-    finally:
-        os.close(copy)
-
-
-def _ask_child(child: subprocess.Popen[bytes], group: int, batch_rows: int) -> int | None:
-    """Return the child's answer, or None if it ran out of time or crashed. Raises OSError."""
-    assert child.stdin is not None and child.stdout is not None, "both are pipes"  # noqa: PT018
-    with suppress(OSError):  # A closed pipe is EPIPE, or EINVAL on Windows.
-        child.stdin.write(b"%d %d\n" % (group, batch_rows))
-    if answer := child.stdout.readline():
-        return int(answer)
-    if child.wait() in _INTERPRETER_STATUSES:
-        raise OSError(f"{sys.executable} could not check it, and exited with {child.returncode}")
-    return None
+        assert child.stdin is not None and child.stdout is not None, "both are pipes"  # noqa: PT018
+        with suppress(OSError):  # A closed pipe is EPIPE, or EINVAL on Windows.
+            child.stdin.write(json.dumps(request).encode() + b"\n")
+        if answer := child.stdout.readline():
+            return int(answer)
+        if (status := child.wait()) in _INTERPRETER_STATUSES:
+            raise OSError(f"{sys.executable} could not check it, and exited with {status}")
+        return None
 
 
 class _Decoder:
     """The child's side. Its watchdog can run because pyarrow releases the GIL while it decodes."""
 
-    def __init__(self, descriptor: int, memory: int, page_bytes: int) -> None:
+    def __init__(self) -> None:
         import pyarrow.parquet
 
-        stream = os.fdopen(descriptor, "rb", buffering=0)
-        self._file = pyarrow.parquet.ParquetFile(stream, pre_buffer=False, buffer_size=BUFFER_BYTES)
-        types = self._file.schema_arrow.types
-        self._repeats_values = any("dictionary<" in str(each) for each in types)
-        if self._repeats_values:
-            import pyarrow.compute  # before the memory is limited
-        self._pool, self._batch_bytes_max = pyarrow.default_memory_pool(), memory // COPIES
-        self._pool_bytes_max = self._pool.max_memory() + memory + page_bytes
-        self._row_bytes_max, self._cpu_s = memory // 2, BATCH_CPU_S + page_bytes / PAGE_BYTES_PER_S
-        self._row, self._deadline_s = 0, 0.0
+        self._pool = pyarrow.default_memory_pool()
+        self._read_metadata = lru_cache(1)(pyarrow.parquet.read_metadata)
+        self._row = self._pool_bytes_max = 0
+        self._deadline_s = 0.0
         self._is_decoding, self._is_idle, self._answering = Event(), Event(), Lock()
         Thread(target=self._watch, daemon=True).start()
 
-    def answer(self, group: int, batch_rows: int) -> None:
+    def answer(self, request: ProbeRequest) -> None:
+        import pyarrow.parquet
+
+        _limit_data(None)
+        metadata = self._read_metadata(request.path)
+        with pyarrow.parquet.ParquetFile(
+            request.path, metadata=metadata, pre_buffer=False, buffer_size=BUFFER_BYTES
+        ) as file:
+            self._decode(file, request)
+        with self._answering:
+            os.write(sys.stdout.fileno(), b"%d\n" % _FITS)
+
+    def _decode(self, file: Any, request: ProbeRequest) -> None:
         import pyarrow
 
-        self._row, self._deadline_s = 0, time.process_time() + self._cpu_s
+        if repeats_values := any("dictionary<" in str(each) for each in file.schema_arrow.types):
+            import pyarrow.compute  # before the memory is limited
+        allowed_bytes = request.memory_bytes + request.page_bytes
+        # The pool reports only its peak, which an earlier file may have set within its own limit.
+        self._pool_bytes_max = max(self._pool.max_memory(), allowed_bytes)
+        _limit_data(allowed_bytes)
+        cpu_s = BATCH_CPU_S + request.page_bytes / PAGE_BYTES_PER_S
+        self._row, self._deadline_s = 0, time.process_time() + cpu_s
         self._is_idle.clear()
         self._is_decoding.set()
         try:
-            for batch in self._file.iter_batches(batch_rows, row_groups=[group], use_threads=False):
-                self._check_batch(batch)
+            for batch in file.iter_batches(request.batch_rows, [request.group], use_threads=False):
+                self._check_batch(batch, request.memory_bytes, repeats_values)
                 self._row += len(batch)
-                self._deadline_s = time.process_time() + self._cpu_s
+                self._deadline_s = time.process_time() + cpu_s
         except MemoryError:
             self._refuse()
         except (OSError, OverflowError, ValueError, pyarrow.ArrowException) as error:
@@ -174,17 +147,15 @@ class _Decoder:
         self._check_memory()
         self._is_decoding.clear()
         self._is_idle.set()
-        with self._answering:
-            os.write(sys.stdout.fileno(), b"%d\n" % _FITS)
 
-    def _check_batch(self, batch: Any) -> None:
-        encoded = _list_dictionary_arrays(*batch.columns) if self._repeats_values else []
+    def _check_batch(self, batch: Any, memory_bytes: int, repeats_values: bool) -> None:
+        encoded = _list_dictionary_arrays(*batch.columns) if repeats_values else []
         # Each batch has the whole dictionaries, which count as pages.
         shared = sum(array.dictionary.get_total_buffer_size() for array in encoded)
-        size_max = self._batch_bytes_max if len(batch) > 1 else self._row_bytes_max
+        size_max = memory_bytes // (COPIES if len(batch) > 1 else 2)
         if (
             batch.get_total_buffer_size() - shared > size_max
-            or sum(map(_count_repeated_bytes, encoded)) > self._batch_bytes_max
+            or sum(map(_count_repeated_bytes, encoded)) > memory_bytes // COPIES
         ):
             self._refuse()
         self._check_memory()
@@ -236,25 +207,20 @@ def _count_repeated_bytes(array: Any) -> int:
     return 0
 
 
-def _add_kernel_limits(memory: int) -> None:
+def _limit_data(more_bytes: int | None) -> None:
     """Linux refuses an allocation at once, and also counts those outside pyarrow's pool."""
     if sys.platform != "win32":
-        with suppress(OSError, ValueError):  # There is no /proc, or the limit is lower already.
+        with suppress(OSError, ValueError):  # There is no /proc, or the hard limit is lower.
             resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
             used = int(Path("/proc/self/statm").read_bytes().split()[5]) * resource.getpagesize()
-            resource.setrlimit(resource.RLIMIT_DATA, (used + memory, used + memory))
-
-
-def _serve(handle: int, memory: int, page_bytes: int, slow_imports: list[str]) -> None:
-    for name in slow_imports:
-        sys.modules[name] = None  # type: ignore[assignment]
-    if sys.platform == "win32":
-        handle = msvcrt.open_osfhandle(handle, os.O_RDONLY)
-    decoder = _Decoder(handle, memory, page_bytes)
-    _add_kernel_limits(memory + page_bytes)
-    for line in sys.stdin.buffer:
-        decoder.answer(*map(int, line.split()))
+            hard = resource.getrlimit(resource.RLIMIT_DATA)[1]
+            soft = hard if more_bytes is None else used + more_bytes
+            resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
 
 
 if __name__ == "__main__":
-    _serve(int(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4:])
+    for slow_import in ("pandas", "numpy"):
+        sys.modules[slow_import] = None  # type: ignore[assignment]
+    decoder = _Decoder()
+    for line in sys.stdin.buffer:
+        decoder.answer(ProbeRequest(*json.loads(line)))

@@ -1,11 +1,13 @@
 """Read named fields from any supported format."""
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import closing
 from itertools import islice
 from typing import Any
 
 from dynamo.toolkit.inputs.json_files import read_objects
 from dynamo.toolkit.inputs.parquet_files import read_parquet
+from dynamo.toolkit.inputs.parquet_probe import RowProbe
 from dynamo.toolkit.inputs.sizes import COLUMNS_MAX
 from dynamo.toolkit.inputs.source import Source
 from dynamo.toolkit.inputs.tables import fold_name, read_table
@@ -25,10 +27,12 @@ def read_records(
     With `exact_numbers`, JSON's fractions are Decimals instead of floats.
     """
     if source.format == "json":
-        return read_objects(source, exact_numbers=exact_numbers)
-    if source.format == "parquet":
-        return enumerate(read_parquet(source), 1)
-    return read_table(source, *headers).records()
+        yield from read_objects(source, exact_numbers=exact_numbers)
+    elif source.format == "parquet":
+        with closing(RowProbe()) as probe:
+            yield from enumerate(read_parquet(source, probe, {}), 1)
+    else:
+        yield from read_table(source, *headers).records()
 
 
 def find_field(record: Record, name: str) -> str | None:

@@ -1,26 +1,23 @@
-"""Open a file or stream, and detect its format and encoding.
+"""Open a file or stream, decompress it, and detect its format.
 
 The content decides the format, because the first release wrote JSON Lines under any extension.
 """
 
 import re
+import shutil
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import IO, Literal
 
-from dynamo.toolkit.inputs.compression import unpack
+from dynamo.toolkit.inputs import compression
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.sizes import (
-    SKIPPED_LINES_MAX,
-    TOO_MANY_ELEMENTS,
-    GapMeter,
-    TextMeter,
-    is_dense_row,
-)
-from dynamo.toolkit.inputs.text import decode_lines, detect_encoding
+from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, TextMeter, is_dense_row
+from dynamo.toolkit.inputs.text import decode_lines
 
 RECORD_CHARS_MAX = 64 << 20
 """The longest line, JSON record or whole document that is held in memory."""
@@ -31,11 +28,17 @@ ION_UNSUPPORTED = "Amazon Ion is not supported; export the table as DynamoDB JSO
 PIECE_CHARS = 1 << 17
 """A long line is read in parts, so that it can be refused before it is in memory."""
 
+type Format = Literal["json", "text", "ion", "parquet", "xlsx"]
+
+_HEAD_BYTES = 4096
+_DESCRIPTOR = re.compile(r"/dev/(?:stdin|fd/)|/proc/")
+_PARQUET_START = b"PAR1\x15"
 _JSON_START = re.compile(r'(?:[\s\ufeff]|(?:#|//).*\n)*(?:\{|\[\s*(?:[]\[{"\d]|\Z)|\Z)')
 _ION_START = re.compile(rb"\s*\$ion_1_0|\xe0\x01\x00\xea")
 _SQLITE_REMEDY = "export a table with `sqlite3 -json DATABASE 'SELECT * FROM name'`"
 _REDIS_REMEDY = 'export its keys as lines of {"key": ..., "value": ...}'
 _UNSUPPORTED = {
+    rb"\xfd7zXZ|BZh\d1AY&SY|7z\xbc\xaf": "xz, bzip2 and 7z are not supported; use gzip",
     rb"\xd0\xcf\x11\xe0": ".xls and encrypted workbooks are not supported; save as .xlsx or CSV",
     rb"(?s).{257}ustar(?:\x0000|  \0)": "tar is not supported; unpack the archive first",
     rb"SQLite format 3\0": f"it is a SQLite database; {_SQLITE_REMEDY}",
@@ -50,40 +53,36 @@ _UNSUPPORTED = {
 
 @dataclass(frozen=True)
 class Source:
-    """Decompressed input, to be read once. The stream is seekable for Parquet and XLSX."""
+    """Decompressed input, to be read once. The stream of Parquet or XLSX is a named file."""
 
     name: str
-    format: Literal["json", "text", "ion", "parquet", "xlsx"]
+    format: Format
     stream: IO[bytes]
     encoding: str | None = None
+    """The command's `--encoding`, or None if it has no such option."""
     chars_max: int | None = None
     """Lowers RECORD_CHARS_MAX."""
     marks_bad_records: bool = False
     """Whether a record with a known end yields a `BadRecord` instead of raising its error."""
     packed_bytes: int = 0
-    """See `Unpacked`."""
-    folder_columns: Mapping[str, object] = field(default_factory=dict)
-    """What the `name=value` folders around a Parquet file add to each of its rows."""
+    """The size of the compressed file that held a Parquet or XLSX file; 0 if there was none."""
 
-    def pieces(self, *, lossy: bool = False) -> Iterator[str]:
+    def pieces(self) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed PIECE_CHARS."""
         if self.format == "ion":
             raise InputError(self.name, None, ION_UNSUPPORTED)
         if self.format in ("parquet", "xlsx"):
-            raise InputError(
-                self.name,
-                None,
-                f"expected text, found {self.format} data; convert it to text first",
-            )
+            problem = f"expected text, found {self.format} data; convert it to text first"
+            raise InputError(self.name, None, problem)
         limit = min(PIECE_CHARS, self.chars_max or RECORD_CHARS_MAX)
-        return decode_lines(self.stream, self.name, self.encoding, limit, lossy)
+        return decode_lines(self.stream, self.name, self.encoding, limit)
 
-    def lines(self, *, lossy: bool = False) -> Iterator[str]:
-        """Yield whole lines with their endings. `lossy` replaces undecodable bytes."""
+    def lines(self) -> Iterator[str]:
+        """Yield whole lines with their endings."""
         number, row = 1, TextMeter()
         parts: list[str] = []
         gap = GapMeter(self.name)
-        for piece in self.pieces(lossy=lossy):
+        for piece in self.pieces():
             is_last = piece.endswith(("\n", "\r"))
             if parts or not is_last:
                 parts.append(piece)
@@ -118,43 +117,58 @@ class Source:
 def open_source(
     file: Path | IO[bytes], encoding: str | None = None, name: str = "standard input"
 ) -> Iterator[Source]:
-    """Open a path, or wrap a stream with this name. The encoding is detected unless one is given.
+    """Open a path, or wrap a stream with this name. See `Source.encoding`.
 
     Raises InputError for bad content, also while reading, and OSError for a bad path.
     """
     name = str(file) if isinstance(file, Path) else name
     with ExitStack() as stack:
         stream = stack.enter_context(file.open("rb")) if isinstance(file, Path) else file
-        kind, head, stream, packed_bytes = unpack(stream, name, stack)
-        if kind == "plain":
-            yield _build_text_source(head, stream, name, encoding)
-        else:
-            yield Source(name, kind, stream, packed_bytes=packed_bytes)
+        expander = compression.Expander(name)
+        for _ in ("the file", "its content"):
+            head, stream = _peek(stream, stack)
+            if head.startswith(compression.ZIP_START):
+                archive = stack.enter_context(compression.open_archive(stream, name))
+                if "[Content_Types].xml" in archive.namelist():
+                    yield Source(name, "xlsx", stream, packed_bytes=expander.packed_bytes)
+                    return
+                stream = expander.open_member(archive, compression.find_only_file(archive, name))
+            elif compression.is_compressed(head):
+                stream = expander.open_stream(head, stream)
+            else:
+                form = _detect_format(head, name, encoding)
+                yield Source(name, form, stream, encoding, packed_bytes=expander.packed_bytes)
+                return
+        raise InputError(name, None, "it is compressed twice; unpack it first")
 
 
-def read_text(file: Path) -> str:
-    """Return the whole text of a small file. Raises InputError or OSError."""
-    pieces, text = [], TextMeter()
-    with open_source(file) as source:
-        for piece in source.pieces():
-            pieces.append(piece)
-            text.add(piece)
-            source.check_length(text.chars, None)
-            if len(pieces) > SKIPPED_LINES_MAX:
-                problem = f"longer than {SKIPPED_LINES_MAX:,} lines; check the file's format"
-                raise InputError(source.name, None, problem)
-    return "".join(pieces)
+def _peek(stream: IO[bytes], stack: ExitStack) -> tuple[bytes, IO[bytes]]:
+    """Return the first bytes, and a stream that starts with them: a file for Parquet and ZIP."""
+    head = stream.read(_HEAD_BYTES)
+    rest = compression.read_pieces(stream) if len(head) == _HEAD_BYTES else ()
+    whole = compression.join_pieces(chain([head], rest))
+    if not head.startswith((_PARQUET_START, compression.ZIP_START)):
+        return head, whole
+    path = getattr(stream, "name", None)
+    # A name such as /dev/stdin means another file in the process that probes Parquet.
+    if not (isinstance(path, str) and Path(path).is_file() and not _DESCRIPTOR.match(path)):
+        copy = stack.enter_context(NamedTemporaryFile(delete_on_close=False))  # noqa: SIM115
+        shutil.copyfileobj(whole, copy)
+        stream = copy
+    stream.seek(0)
+    return head, stream
 
 
-def _build_text_source(head: bytes, stream: IO[bytes], name: str, encoding: str | None) -> Source:
+def _detect_format(head: bytes, name: str, encoding: str | None) -> Format:
+    if head.startswith(_PARQUET_START):
+        return "parquet"
     if _ION_START.match(head):
-        return Source(name, "ion", stream)
+        return "ion"
     for signature, problem in _UNSUPPORTED.items():
         if re.match(signature, head):
             raise InputError(name, None, problem)
-    encoding = encoding or detect_encoding(head)
     try:
-        start = (head or b" ").decode(encoding or "utf-8", "replace")
+        start = head.decode(encoding or "utf-8", "ignore")  # it may end within a character
     except LookupError, UnicodeError:
-        raise InputError(name, None, f"unknown encoding {encoding!r}; try utf-8") from None
-    return Source(name, "json" if _JSON_START.match(start) else "text", stream, encoding)
+        return "text"  # reading it reports the encoding
+    return "json" if _JSON_START.match(start) else "text"

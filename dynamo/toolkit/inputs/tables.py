@@ -71,12 +71,16 @@ class InputTable:
         if len(set(names)) < len(names):
             ((repeated, _),) = Counter(names).most_common(1)
             raise InputError(self.name, None, f"two columns are named {repeated!r}; rename one")
+        unnamed = [name for name, title in zip(names, self.columns, strict=True) if not title]
         for line, cells in self.rows:
             if isinstance(cells, _BadRow):
                 yield line, BadRecord(cells.error)
                 continue
-            fields = zip(names, self.columns, cells, strict=True)
-            yield line, {name: cell for name, title, cell in fields if title or _is_filled(cell)}
+            record = dict(zip(names, cells, strict=True))
+            for name in unnamed:
+                if not _is_filled(record[name]):
+                    del record[name]
+            yield line, record
 
 
 def fold_name(name: str) -> str:
@@ -88,12 +92,12 @@ def read_table(source: Source, *headers: Sequence[str], lossy: bool = False) -> 
     """Find the table that has all columns of one of the `headers`. Raises InputError.
 
     Title rows, blank rows, comments and repeated headers are skipped. `lossy` also accepts rows of
-    the wrong length, stray quotes and undecodable bytes.
+    the wrong length and stray quotes.
     """
     if source.format == "xlsx":
         return _read_workbook(source, headers)
     csv.field_size_limit(max(csv.field_size_limit(), RECORD_CHARS_MAX))
-    lines = source.lines(lossy=lossy)
+    lines = source.lines()
     top = _take_top(lines, len, _HEADER_SEARCH_CHARS)
     candidates = []
     for separator in DELIMITERS:

@@ -1,85 +1,87 @@
-"""Find the rows of a report that add up the rows above them.
+"""Find the rows of a report that may be no data: its totals, and a row of units below its header.
 
-A row with a label such as `Total` but no matching sum may be real data, so it only causes a
-warning.
+Nothing in a file proves which they are, because a real row can have the same label and sum. So the
+user decides, with `--keep-totals` or `--skip-totals`.
 """
 
 import re
-from collections.abc import Iterator
-from decimal import Decimal
+from collections.abc import Callable, Iterator
+from itertools import chain, pairwise
 from typing import Any
 
-from dynamo.toolkit.inputs.errors import warn
-from dynamo.toolkit.inputs.numbers import parse_decimal
-from dynamo.toolkit.inputs.source import Source
+from dynamo.toolkit.inputs.errors import InputError
+from dynamo.toolkit.inputs.tables import InputTable, NumberedRow
 
-WARNINGS_MAX = 10
-"""Rows that are reported one by one; the others are counted."""
+LISTED_MAX = 10
+"""Rows that a message names; the others are counted."""
 
-_WORD = r"(?:(?:grand |sub-?)?tota(?:ls?|le|al)|sum|summe|gesamt\w*|somme|suma|итого|合[計计]|总计)"
-_LABEL = re.compile(rf"\W*(?:{_WORD}(?:[ :(].*)?|.+ totals?:?|all)\W*", re.IGNORECASE)
 _CELL_CHARS = 80
-_ROUNDING = Decimal("0.0051")
+_WORD = (
+    r"(?:grand |sub-? ?)?tota(?:ls?|le|al|ux)|sum|(?:zwischen)?summe|gesamt\w*|somme|suma"
+    r"|итого|合[計计]|总计"
+)
+_STEM = re.compile("tota|sum|somme|gesamt|all|итого|[計计]")
+"""A part of every label. One search for it rules out most rows."""
+_LABEL = re.compile(rf"\W*(?:{_WORD})(?: général| general)?\W*", re.IGNORECASE)
+_LOOSE_LABEL = re.compile(rf"\W*(?:(?:{_WORD})[ :(].*|.+ totals?|all)\W*", re.IGNORECASE)
+"""Also fits many names, such as `Total Recall`."""
+_NUMBER = re.compile(r"(?:[A-Z]{3})?\W*\d[\W\d]*(?:[Ee][-+]?\d+)? ?(?:[A-Za-z]{1,3}\.?)?")
+"""With any currency or unit."""
+_FILLER = re.compile(r"\W*|=.*|[A-Z]{3}")
+"""A dash, a formula or a currency."""
+_UNIT = re.compile(r"[^\d\s]{1,10}[23]?|in \D{1,10}")
+_UNIT_NOTE = re.compile(r"\W*|[(\[].*[)\]]|\W*(?:units?|unités?|einheit(?:en)?)\W*", re.IGNORECASE)
 
-Records = Iterator[tuple[int, dict[str, Any]]]
-_Sums = dict[str, Decimal]
 
+def screen_totals(
+    table: InputTable, on_skip: Callable[[str], None] | None
+) -> Iterator[NumberedRow]:
+    """Yield the rows that are certainly data.
 
-def skip_totals(source: Source, records: Records, remedy: str) -> Records:
-    """Drop each row that has a label such as `Total` and a column's sum, with a warning.
-
-    The sum may start at the top, or at the previous such row. A labelled row without a matching sum
-    may be data: it is kept, also with a warning. `remedy` says how to keep all rows.
+    If there were others, then name them to `on_skip` at the end. Without it, raise InputError; the
+    caller must have written nothing so far.
     """
-    sums: _Sums = {}
-    previous: _Sums = {}
-    unit, found = "row" if source.format == "xlsx" else "line", 0
-    for number, record in records:
-        numbers = {name: _parse_number(cell) for name, cell in record.items()}
-        texts = [str(record[name]).strip() for name, each in numbers.items() if each is None]
-        label = _find_label([text for text in texts if text])
-        is_total = bool(label) and _has_sum(numbers, sums, previous)
-        found += bool(label)
-        if label and found <= WARNINGS_MAX:
-            if is_total:
-                warn(source.name, f"skipping the totals in {unit} {number} ({label!r}); {remedy}")
-            else:
-                warn(source.name, f"{unit} {number} ({label!r}) may be totals, but is read as data")
-        if is_total:
-            previous = dict(sums)
-            continue
-        for name, each in numbers.items():
-            if each is not None:
-                sums[name] = sums.get(name, 0) + each
-        yield number, record
-    if found > WARNINGS_MAX:
-        warn(source.name, f"{found - WARNINGS_MAX:,} more rows have labels like that")
+    listed: list[str] = []
+    count = 0
+    for index, ((line, cells), below) in enumerate(pairwise(chain(table.rows, [(0, [])]))):
+        label = find_total_label(cells) or ("" if index else _find_unit(cells, below[1]))
+        if not label:
+            yield line, cells
+        elif (count := count + 1) <= LISTED_MAX:
+            listed.append(f"line {line} ({label!r})")
+    rows = ", ".join(listed) + (f" and {count - LISTED_MAX:,} more" if count > LISTED_MAX else "")
+    if count and on_skip is None:
+        remedy = "--keep-totals imports such rows, and --skip-totals leaves them out"
+        raise InputError(table.name, None, f"{rows} may hold totals or units, not data; {remedy}")
+    if count and on_skip is not None:
+        on_skip(f"{rows}: skipped as totals or units")
 
 
-def _find_label(texts: list[str]) -> str:
-    """Return a row's only text, if that names a total. Fillers such as `-` do not count."""
-    words = [text for text in texts if len(text) > _CELL_CHARS or any(map(str.isalnum, text))]
-    is_label = len(words) == 1 and len(words[0]) <= _CELL_CHARS and _LABEL.fullmatch(words[0])
-    return words[0] if is_label else ""
+def find_total_label(cells: list[Any]) -> str:
+    """Return the label of a row that has no other text than a label such as `Total`, or ""."""
+    if len(cells) < 2 or not _STEM.search("".join(map(str, cells)).lower()):
+        return ""
+    label = ""
+    for cell in cells:
+        if len(text := str(cell).strip()) > _CELL_CHARS:
+            return ""
+        if _LABEL.fullmatch(text):
+            label = text
+        elif _LOOSE_LABEL.fullmatch(text) and (cell is cells[0] or "" in cells):
+            label = text  # elsewhere in a complete row, it is a name
+        elif not (_NUMBER.fullmatch(text) or _FILLER.fullmatch(text)):
+            return ""
+    return label
 
 
-def _has_sum(numbers: dict[str, Decimal | None], sums: _Sums, previous: _Sums) -> bool:
-    return any(
-        abs(sums[name] - start - each) <= _ROUNDING
-        for name, each in numbers.items()
-        if each and name in sums
-        for start in (0, previous.get(name, 0))
-    )
-
-
-def _parse_number(cell: Any) -> Decimal | None:
-    text = str(cell)
-    if not 0 < len(text) <= _CELL_CHARS or text[0].isalpha():
-        return None
-    try:
-        return parse_decimal(text)
-    except ValueError:
-        try:  # `1,234` is far more often a sum with a thousands separator than three decimals
-            return parse_decimal(text.replace(",", "")) if text.count(",") == 1 else None
-        except ValueError:
-            return None
+def _find_unit(cells: list[Any], below: list[Any]) -> str:
+    """Return a unit of a row that has only units, at least one of them above a number, or ""."""
+    unit = ""
+    for cell, under in zip(cells, below, strict=False) if len(cells) > 1 else ():
+        text, under = (str(each).strip()[:_CELL_CHARS] for each in (cell, under))
+        is_unit = text.strip("-") and (_UNIT.fullmatch(text) or _UNIT_NOTE.fullmatch(text))
+        if is_unit and _NUMBER.fullmatch(under):
+            unit = text
+        elif not (_UNIT_NOTE.fullmatch(text) or (is_unit and not under)):
+            return ""
+    return unit

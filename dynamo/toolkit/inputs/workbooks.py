@@ -1,11 +1,12 @@
 """Read XLSX workbooks with openpyxl, an optional dependency."""
 
+import io
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO, Any
 
-from dynamo.toolkit.inputs.compression import ZipArchive, join_pieces
+from dynamo.toolkit.inputs.compression import Expander, join_pieces, open_archive, read_pieces
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS
 from dynamo.toolkit.inputs.source import Source
@@ -33,17 +34,20 @@ def read_sheets(source: Source) -> dict[str, Iterator[list[Any]]]:
         raise InputError(source.name, None, problem) from None
     with _translate_errors(source):
         reader: Any = ExcelReader(source.stream, read_only=True, data_only=True, keep_links=False)
-        reader.archive = _MeteredArchive(source.stream, source.name)
+        reader.archive = _MeteredArchive(source)
         reader.read()
     return {sheet.title: _read_rows(source, sheet) for sheet in reader.wb.worksheets}
 
 
-class _MeteredArchive(ZipArchive):
+class _MeteredArchive:
     """Gives openpyxl the workbook's parts, and refuses XML that it would hold as a huge tree."""
 
-    def __init__(self, stream: IO[bytes], name: str) -> None:
-        super().__init__(stream, name)
-        self._tags_left = 2 * ROW_TAGS_MAX + TAGS_PER_BYTE_MAX * self.size
+    def __init__(self, source: Source) -> None:
+        self._archive = open_archive(source.stream, source.name)
+        self.filename = source.name
+        self.namelist = self._archive.namelist
+        file_bytes = source.packed_bytes or source.stream.seek(0, io.SEEK_END)
+        self._tags_left = 2 * ROW_TAGS_MAX + TAGS_PER_BYTE_MAX * file_bytes
 
     def open(self, part: str, mode: str = "r") -> IO[bytes]:
         return join_pieces(self._measure(part, is_streamed=True))
@@ -53,7 +57,7 @@ class _MeteredArchive(ZipArchive):
 
     def _measure(self, part: str, is_streamed: bool) -> Iterator[bytes]:
         tree_tags, strings_bytes, text_bytes, tail = 0, 0, 0, b""
-        for piece in self.read_pieces(part):
+        for piece in read_pieces(Expander(self.filename).open_member(self._archive, part)):
             text = piece.replace(b"\0", b"")  # for UTF-16
             tags = max(text.count(b"<"), text.count(b"=") // 8, len(piece) // _TAG_BYTES)
             starts = _BOUNDARY.findall(text) if is_streamed else []

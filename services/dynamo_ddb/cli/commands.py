@@ -254,6 +254,9 @@ def import_(
         str | None, typer.Option(help="Or create it with this attribute as the partition key.")
     ] = None,
     sort_key: Annotated[str | None, typer.Option(help="And this one as the sort key.")] = None,
+    encoding: Annotated[
+        str, typer.Option(metavar="NAME", help="The text encoding of the data and the definition.")
+    ] = "utf-8",
     seeds: Seeds = DEFAULT_SEEDS,
     tls_ca: TlsCa = None,
     tls_cert: Annotated[
@@ -275,7 +278,7 @@ def import_(
 
     async def run() -> int:
         async with _connect(seeds, tls_ca, tls_cert, tls_key, regions) as database:
-            return await import_items(database, table, paths, definition, key_names)
+            return await import_items(database, table, paths, definition, key_names, encoding)
 
     count = uvloop.run(run())
     print(f"imported {count:,} item{'' if count == 1 else 's'} into {escape_controls(table)}")

@@ -23,10 +23,10 @@ _INDEX_SETTINGS = "IndexName", "KeySchema", "Projection"
 _UNSUPPORTED = "SSEDescription", "Replicas", "VectorIndexes", "OnDemandThroughput"
 
 
-def read_definition(file: Path) -> TableDefinition:
+def read_definition(file: Path, encoding: str) -> TableDefinition:
     """Return the table in the output of `aws dynamodb describe-table`, billed per request."""
     try:
-        document = read_json(file)
+        document = read_json(file, encoding)
         table = document.get("Table", document) if isinstance(document, dict) else None
         request = _select(table, _SETTINGS)
         for member in _INDEX_LISTS:

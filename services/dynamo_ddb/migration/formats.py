@@ -29,8 +29,6 @@ def read_object(
         from dynamo_ddb.migration.ion_reader import read_items
 
         return read_items(source)
-    # Nobody would see the warning about a guessed encoding.
-    source = replace(source, encoding=source.encoding or "utf-8")
     if request["InputFormat"] == "CSV":
         options = request.get("InputFormatOptions", {}).get("Csv", {})
         return _read_csv(replace(source, chars_max=ROW_CHARS_MAX), options, key_types, on_mismatch)

@@ -28,16 +28,17 @@ async def import_items(
     paths: Sequence[Path],
     definition_file: Path | None = None,
     key_names: Sequence[str] = (),
+    encoding: str = "utf-8",
 ) -> int:
     """Import exports into a table, and return the number of items. Repeating it is safe.
 
     A missing table is created from `definition_file` or `key_names`. Raises ImportRefused,
     InputError, DynamoDBError for a bad name, DynamoError or OSError.
     """
-    name, files, catalog = parse_table_name(name), find_files(paths), Catalog(database)
+    name, files, catalog = parse_table_name(name), find_files(paths, encoding), Catalog(database)
     table, definition = await catalog.find(name), None
     if definition_file is not None:
-        definition = read_definition(definition_file)
+        definition = read_definition(definition_file, encoding)
     elif key_names:
         definition = infer_definition(key_names, files)
     if table is not None:

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -84,9 +85,9 @@ def _take_batch(entries: Iterator[ImportedItem], check: ItemCheck) -> Batch:
     return Batch(records, size)
 
 
-def find_files(paths: Sequence[Path]) -> list[DataFile]:
+def find_files(paths: Sequence[Path], encoding: str) -> list[DataFile]:
     """Return the data files of export directories, and other files as they are."""
-    files = []
+    files: list[DataFile] = []
     for path in paths:
         if not path.is_dir() and not path.is_file():
             problem = "not a regular file; save it first" if path.exists() else "no such file"
@@ -94,7 +95,7 @@ def find_files(paths: Sequence[Path]) -> list[DataFile]:
         if not (found := list_data_files(path)):
             problem = "no manifest-files.json or data/*.json.gz here; name an export or its files"
             raise InputError(str(path), None, problem)
-        files += found
+        files += [replace(file, encoding=encoding) for file in found]
     # A shell pattern such as `export/*` names the same files through both manifests.
     return list(dict.fromkeys(files))
 

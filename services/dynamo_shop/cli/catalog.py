@@ -24,7 +24,7 @@ from dynamo.toolkit.process.extras import format_install_line
 from dynamo.toolkit.terminal import escape_controls
 from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesResponse
-from dynamo_shop.cli.options import Address, check_address
+from dynamo_shop.cli.options import Address, Encoding, check_address
 from dynamo_shop.domain.crypto.outgoing_tls import allow_plain_authorities
 from dynamo_shop.domain.errors import HandshakeFailed, InvalidArgument, PeerFailed
 from dynamo_shop.domain.json_messages import to_json
@@ -71,7 +71,13 @@ def import_products(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print the products as JSON lines; import nothing.")
     ] = False,
-    encoding: Annotated[str | None, typer.Option(help="Text encoding. [default: detect]")] = None,
+    keep_totals: Annotated[
+        bool, typer.Option("--keep-totals", help="Import rows that may hold totals or units.")
+    ] = False,
+    skip_totals: Annotated[
+        bool, typer.Option("--skip-totals", help="Leave out rows that may hold totals or units.")
+    ] = False,
+    encoding: Encoding = "utf-8",
     address: Address = SHOP,
     weight_unit: Annotated[
         Literal["g", "kg", "oz", "lb"] | None, typer.Option(help="Unit of weights that name none.")
@@ -107,6 +113,10 @@ def import_products(
         raise typer.BadParameter(str(error), param_hint="--currency") from None
     if image_base and not image_base.startswith(("https://", "http://")):
         raise typer.BadParameter(f"{image_base!r} is not an https URL", param_hint="--image-base")
+    if keep_totals and skip_totals:
+        raise typer.BadParameter(
+            "cannot be combined with --keep-totals", param_hint="--skip-totals"
+        )
     options = ReadOptions(
         weight_unit or "",
         tax or "",
@@ -115,6 +125,7 @@ def import_products(
         fetch_images,
         progress=Progress(partial(typer.echo, err=True)),
         skips_invalid=skip_invalid,
+        totals="keep" if keep_totals else "skip" if skip_totals else "refuse",
     )
     needs_defaults = not (currency and timezone) and (compare or not dry_run)
     if needs_defaults and file.is_file() and file.stat().st_size > REREAD_BYTES:

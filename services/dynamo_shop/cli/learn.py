@@ -14,7 +14,7 @@ from dynamo.toolkit.terminal.console import SafeConsole
 from dynamo_protos.shop import replenishment_pb2_grpc
 from dynamo_protos.shop.recommendation_pb2 import ModelVersion
 from dynamo_protos.shop.replenishment_pb2 import Forecast, Forecasts
-from dynamo_shop.cli.options import DEFAULT_SEEDS, Address, Seeds, derive_peer_addresses
+from dynamo_shop.cli.options import DEFAULT_SEEDS, Address, Encoding, Seeds, derive_peer_addresses
 from dynamo_shop.domain.purchases import DAY_MS, Purchase
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.runtime.service import wall_ms
@@ -58,6 +58,7 @@ def learn(
             "--until, or on the last fifth.",
         ),
     ] = False,
+    encoding: Encoding = "utf-8",
     seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Train recommendations on orders or a CSV file, and the search ranking on clicks."""
@@ -65,9 +66,9 @@ def learn(
     if until and until_ms <= 0:
         raise typer.BadParameter(f"--until {until:%Y-%m-%d} must be after 1970-01-01")
     if evaluate:
-        _print_hit_rates(_require_file(file, "--evaluate"), until_ms)
+        _print_hit_rates(_require_file(file, "--evaluate"), encoding, until_ms)
         return
-    purchases = read_invoices(file, [DATE] if until else []).purchases if file else None
+    purchases = read_invoices(file, [DATE] if until else [], encoding).purchases if file else None
 
     async def run() -> tuple[ModelVersion, str]:
         async with connect_store(seeds) as database:
@@ -134,12 +135,13 @@ def forecast(
             "12 weeks of FILE.",
         ),
     ] = False,
+    encoding: Encoding = "utf-8",
     address: Address = SHOP,
     seeds: Seeds = DEFAULT_SEEDS,
 ) -> None:
     """Forecast demand from full days of sales, and set reorder points."""
     if backtest:
-        _print_backtest(_require_file(file, "--backtest"), products or 200)
+        _print_backtest(_require_file(file, "--backtest"), encoding, products or 200)
         return
     from dynamo_shop.services.replenishment.forecasting import (
         HISTORY_DAYS,
@@ -149,7 +151,7 @@ def forecast(
 
     peers = Peers(address, derive_peer_addresses(address))
     if file:
-        purchases = read_invoices(file, [DATE, QUANTITY]).purchases
+        purchases = read_invoices(file, [DATE, QUANTITY], encoding).purchases
         end_ms = max((each.at_ms for each in purchases), default=0)
     else:
         purchases, end_ms = asyncio.run(_read_purchases(seeds)), wall_ms()
@@ -181,10 +183,10 @@ def _require_file(file: Path | None, option: str) -> Path:
     return file
 
 
-def _print_hit_rates(file: Path, until_ms: int) -> None:
+def _print_hit_rates(file: Path, encoding: str, until_ms: int) -> None:
     from dynamo_shop.tools.batch.hit_rates import measure_hit_rates
 
-    rates = measure_hit_rates(read_invoices(file, [DATE]), until_ms)
+    rates = measure_hit_rates(read_invoices(file, [DATE], encoding), until_ms)
     split = datetime.fromtimestamp(rates.split_ms / 1000, UTC)
     print(f"trained on {rates.trained:,} invoices before {split:%Y-%m-%d %H:%M}")
     known = rates.tested_known
@@ -197,10 +199,10 @@ def _print_hit_rates(file: Path, until_ms: int) -> None:
     )
 
 
-def _print_backtest(file: Path, products: int) -> None:
+def _print_backtest(file: Path, encoding: str, products: int) -> None:
     from dynamo_shop.tools.batch.backtest import TEST_DAYS, run_backtest
 
-    result = run_backtest(read_invoices(file, [DATE, QUANTITY]).purchases, products)
+    result = run_backtest(read_invoices(file, [DATE, QUANTITY], encoding).purchases, products)
     print(f"{result.products:,} products, the last {TEST_DAYS} full days")
     _print_table(
         ["method", "WAPE/day", "WAPE/week", "MAPE/week", "fill rate", "days of stock"],

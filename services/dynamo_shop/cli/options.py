@@ -26,6 +26,9 @@ Regions: TypeAlias = Annotated[
     ),
 ]
 Address: TypeAlias = Annotated[str, typer.Option(metavar="HOST:PORT", help="Address of the shop.")]
+Encoding: TypeAlias = Annotated[
+    str, typer.Option(metavar="NAME", help="The file's text encoding, such as cp1252 or utf-16.")
+]
 Listen: TypeAlias = Annotated[str, typer.Option(help="Address to listen on.")]
 Port: TypeAlias = Annotated[
     int, typer.Option(min=0, max=65_535, help="Port to listen on; 0 picks a free one.")

@@ -773,11 +773,11 @@ CLIENT: tuple[Bound, ...] = (
         "unit/dynamo/test_input_compression.py::test_a_file_that_expands_too_far_is_refused",
     ),
     Bound(
-        "warnings about totals rows in one file",
-        ("dynamo.toolkit.inputs.totals:WARNINGS_MAX",),
+        "rows of totals that a message names",
+        ("dynamo.toolkit.inputs.totals:LISTED_MAX",),
         "further rows are counted",
         "",
-        "unit/dynamo/test_input_totals.py::test_subtotals_are_skipped_and_warnings_are_bounded",
+        "unit/dynamo/test_input_totals.py::test_a_message_names_only_the_first_rows",
     ),
     Bound(
         "retry budget",
@@ -904,6 +904,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.toolkit.inputs.dynamodb:DATA_FILES_MAX": "files of a DynamoDB export",
     "dynamo.toolkit.inputs.parquet_folders:FILES_MAX": "files of a Parquet data set",
     "dynamo.toolkit.inputs.source:Source.chars_max": "a lower limit on one file's records",
+    "dynamo.toolkit.inputs.text:TEXT_BYTES_MAX": "a configuration, key or result file",
     "dynamo.toolkit.inputs.source:ROW_CHARS_MAX": "a row of delimited text",
     "dynamo.toolkit.inputs.numbers:CHARS_MAX": "a number or a date in a file",
     "dynamo.toolkit.inputs.numbers:DIGITS_MAX": "a number in a file",

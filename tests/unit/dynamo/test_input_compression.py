@@ -55,13 +55,11 @@ def build_workbook(part: str, old: bytes, new: bytes) -> bytes:
     "packed",
     [
         gzip.compress(TEXT[:9]) + gzip.compress(TEXT[9:]) + bytes(20),
-        gzip.compress(gzip.compress(TEXT)),
-        build_zip(gzip.compress(TEXT)),
-        gzip.compress(build_zip(TEXT)),
+        build_zip(TEXT),
         zstandard.compress(TEXT[:9]) + zstandard.compress(TEXT[9:]),
         b"".join([struct.pack("<II", 0x184D2A5F, 0), zstandard.compress(TEXT)] * 2),
     ],
-    ids=["gzip members", "gzip twice", "gzip in zip", "zip in gzip", "frames", "skippable frames"],
+    ids=["gzip members", "zip", "frames", "skippable frames"],
 )
 def test_every_container_is_read_whole(packed: bytes) -> None:
     assert read(packed)[-2000:] == read(TEXT)
@@ -71,7 +69,7 @@ def test_every_container_is_read_whole(packed: bytes) -> None:
 
 @pytest.mark.compiled
 @pytest.mark.slow
-@pytest.mark.parametrize("method", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA], ids=["bzip2", "lzma"])
+@pytest.mark.parametrize("method", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, zipfile.ZIP_ZSTANDARD])
 def test_a_zip_member_of_another_method_is_read_and_checked(method: int) -> None:
     content = TEXT + TEXT[3:] * 20
     packed = build_zip(content, method)
@@ -85,12 +83,15 @@ def test_a_zip_member_of_another_method_is_read_and_checked(method: int) -> None
 @pytest.mark.parametrize(
     ("packed", "cause"),
     [
-        (build_zip(TEXT).replace(b"\0\0\x08\0", b"\0\0\x09\0"), "Deflate64"),
+        (build_zip(TEXT).replace(b"\0\0\x08\0", b"\0\0\x09\0"), "method is not supported"),
+        (gzip.compress(gzip.compress(TEXT)), "compressed twice"),
+        (build_zip(gzip.compress(TEXT)), "compressed twice"),
+        (gzip.compress(build_zip(TEXT)), "compressed twice"),
         (lzma.compress(TEXT), "xz"),
         (gzip.compress(tarfile.TarInfo("a.csv").tobuf() + TEXT), "tar"),
         (b"\x28\xb5\x2f\xfd\x00\xa0\x09\x00\x00a", "window"),
     ],
-    ids=range(4),
+    ids=range(7),
 )
 def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
     with pytest.raises(InputError, match=cause):
@@ -103,23 +104,31 @@ def test_an_unsupported_container_is_named(packed: bytes, cause: str) -> None:
     "pack",
     [
         zstandard.compress,
-        lambda content: gzip.compress(gzip.compress(content)),
-        lambda content: build_zip(build_zip(content)),
         lambda content: build_zip(content, zipfile.ZIP_BZIP2),
         lambda content: build_zip(content, zipfile.ZIP_LZMA),
-        lambda _: gzip.compress(gzip.compress(b"") * 100_000),
     ],
-    ids=["zstandard", "gzip twice", "zip twice", "bzip2", "lzma", "empty members"],
+    ids=["zstandard", "bzip2", "lzma"],
 )
 def test_a_file_that_expands_too_far_is_refused(
     pack: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(compression, "FREE_BYTES", 0)
-    monkeypatch.setattr(compression, "_NESTED_FREE_BYTES", 10_000)
     content = b"id\n" + b"a" * (2 << 20)
     with pytest.raises(InputError, match="expand to over"):
         read(pack(content))
     assert read(gzip.compress(content)) == read(build_zip(content)) == read(content)
+
+
+def test_a_compressed_workbook_is_read() -> None:
+    workbook = build_workbook("sheet1", b"</sheetData>", b'<row r="2"><c><v>1</v></c></row>')
+    assert read(build_zip(workbook)) == read(gzip.compress(workbook)) == [{"id": 1}]
+
+
+def test_a_zip_member_cannot_claim_a_higher_limit() -> None:
+    packed = bytearray(build_zip(TEXT, zipfile.ZIP_BZIP2))
+    struct.pack_into("<I", packed, packed.index(b"PK\x01\x02") + 20, 1 << 30)
+    with pytest.raises(InputError, match="larger than the archive"):
+        read(bytes(packed))
 
 
 def test_a_long_zip_directory_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,6 +5,7 @@ import io
 import json
 from datetime import datetime
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,13 +16,14 @@ from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.numbers import parse_decimal, parse_integer
 from dynamo.toolkit.inputs.records import read_records
 from dynamo.toolkit.inputs.tables import MissingColumns
+from dynamo.toolkit.inputs.text import read_text
 from dynamo.toolkit.inputs.yaml_files import parse_yaml
 
 PEOPLE = [{"id": "007", "name": "Zoë"}, {"id": "8", "name": "a, b"}]
 
 
-def read(data: bytes) -> list[dict[str, Any]]:
-    with source.open_source(io.BytesIO(data)) as opened:
+def read(data: bytes, encoding: str | None = None) -> list[dict[str, Any]]:
+    with source.open_source(io.BytesIO(data), encoding) as opened:
         return [record for _, record in read_records(opened, ["id"])]
 
 
@@ -41,30 +43,48 @@ def load_yaml(text: str) -> Any:
     ],
 )
 def test_layouts_encodings_and_gzip(text: str) -> None:
-    for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"):
-        assert read(text.encode(encoding)) == PEOPLE
-        assert read(gzip.compress(text.encode(encoding))) == PEOPLE
+    for encoding in ("utf-8", "utf-8-sig"):
+        assert read(text.encode(encoding)) == read(text.encode(encoding), "utf-8") == PEOPLE
+    for encoding in ("utf-16", "utf-16-be", "utf-32", "cp1252"):
+        assert read(text.encode(encoding), encoding) == PEOPLE
+        assert read(gzip.compress(text.encode(encoding)), encoding) == PEOPLE
 
 
+@pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("rows_above", [0, 5000])
 @pytest.mark.parametrize(
-    ("encoding", "names", "cause"),
-    [
-        ("cp932", ["山田", "田中", "テスト", "さとう", "東京都", "ﾔﾏﾀﾞﾀﾛｳ"], "cp932"),
-        ("cp1251", ["Иван"], "cp1251"),
-        ("gbk", ["王伟", "北京市"], "gbk"),
-    ],
+    ("encoding", "name"), [("cp1250", "Łódź"), ("cp1252", "Zoë"), ("cp932", "山田")]
 )
-def test_another_encoding_is_refused(encoding: str, names: list[str], cause: str) -> None:
-    for name in names:
-        with pytest.raises(InputError, match=f"line 2.*--encoding.*{cause}"):
-            read(f"id,name\n1,{name}\n".encode(encoding))
+def test_another_encoding_must_be_declared(
+    encoding: str, name: str, rows_above: int, ending: str
+) -> None:
+    data = ending.join(["id,name", *["1,a"] * rows_above, f"2,{name}", ""]).encode(encoding)
+    with pytest.raises(InputError, match=f"line {rows_above + 2}: .*--encoding"):
+        read(data, "utf-8")
+    assert read(data, encoding)[-1] == {"id": "2", "name": name}
 
 
-def test_western_text_is_not_taken_for_another_encoding() -> None:
-    names = ["Žižek", "“I’m", "„Je“ so", "d’œuvre été…\xa0»", "jäääärne", "ação", "€€€€", "a—b–c"]
-    data = "".join(f"1,{name}\n" for name in names).encode("cp1252")
-    comment = "# 山田\n".encode("cp932")
-    assert [each["name"] for each in read(b"id,name\n" + comment + data)] == names
+def test_a_command_without_the_option_does_not_suggest_it() -> None:
+    with pytest.raises(InputError, match=r"line 1: .*save the file as UTF-8$"):
+        read("id\n1\n".encode("utf-16"))
+
+
+@pytest.mark.parametrize("encoding", ["nonsense", "hex"])
+def test_an_unknown_encoding(encoding: str) -> None:
+    with pytest.raises(InputError, match="unknown encoding"):
+        read(b"id\n1\n", encoding)
+
+
+def test_a_whole_text_is_plain_utf_8(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (file := tmp_path / "f").write_text("a: é\n", "utf-8-sig")
+    assert read_text(file) == "a: é\n"
+    for content, line in (b"a: 1\nb: \xe9\n", 2), (gzip.compress(b"a: 1\n"), 1):
+        file.write_bytes(content)
+        with pytest.raises(InputError, match=f"line {line}: it is not UTF-8"):
+            read_text(file)
+    monkeypatch.setattr("dynamo.toolkit.inputs.text.TEXT_BYTES_MAX", 3)
+    with pytest.raises(InputError, match="it has over"):
+        read_text(file)
 
 
 def test_a_one_line_array_may_exceed_the_record_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,7 @@
 """The cipher, the key file and `dynamo-node keys`."""
 
 import base64
+import gzip
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -82,7 +83,7 @@ def test_concurrent_rotations_lose_no_key(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "content",
     [
-        DOCUMENT.replace("\n", "\r\n").encode("utf-16"),
+        DOCUMENT.replace("\n", "\r\n").encode(),
         f"# production\n\n{DOCUMENT}".encode("utf-8-sig"),
         f" {BASE64}\n".encode(),
         base64.urlsafe_b64encode(SECRET).rstrip(b"="),
@@ -92,6 +93,13 @@ def test_concurrent_rotations_lose_no_key(tmp_path: Path) -> None:
 def test_accepted_spellings(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "keys").write_bytes(content)
     assert load_keyring(tmp_path / "keys").keys == {1: Key(1, SECRET)}
+
+
+@pytest.mark.parametrize("content", [DOCUMENT.encode("utf-32"), gzip.compress(b"00" * 32, mtime=0)])
+def test_a_key_file_is_plain_utf_8(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "keys").write_bytes(content)
+    with pytest.raises(KeyFileError, match="not UTF-8"):
+        load_keyring(tmp_path / "keys")
 
 
 @pytest.mark.parametrize(

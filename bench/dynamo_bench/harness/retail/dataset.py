@@ -23,6 +23,7 @@ from dynamo.toolkit.inputs.errors import InputError, warn
 from dynamo.toolkit.inputs.numbers import parse_decimal, parse_integer
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.toolkit.inputs.tables import read_table
+from dynamo.toolkit.inputs.totals import find_total_label
 
 Row = tuple[str, ...]
 """The fields of one invoice line in the sample's notation, in the header's order."""
@@ -64,8 +65,8 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
             table = read_table(source, HEADER)
             parsers = _build_parsers(path, table.separator)
             for line, cells in itertools.islice(table.select(HEADER), lines):
-                if _is_total(cells):
-                    continue
+                if not cells[_DATE_COLUMN] and find_total_label(cells):
+                    continue  # without a date, it cannot be an invoice line
                 try:
                     yield tuple(map(operator.call, parsers, cells, strict=False))
                 except InputError:
@@ -74,11 +75,6 @@ def read_rows(path: Path, lines: int | None = None) -> Iterator[Row]:
                     raise InputError(source.name, line, str(error)) from error
     except InputError as error:
         raise BadRetailFile(str(error)) from error
-
-
-def _is_total(cells: list[object]) -> bool:
-    """Return whether this is a spreadsheet's summary row, which has a label and no date."""
-    return not cells[_DATE_COLUMN] and any("total" in str(cell).lower() for cell in cells[:2])
 
 
 def _build_parsers(path: Path, separator: str) -> list[Callable[[object], str]]:

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.json_files import read_objects
-from dynamo.toolkit.inputs.source import open_source
+from dynamo.toolkit.inputs.json_files import parse_json
+from dynamo.toolkit.inputs.text import read_text
 from dynamo_bench.harness.result import BadResultFile
 
 Run: TypeAlias = Mapping[str, Any]
@@ -25,15 +25,19 @@ def append_run(file: Path, run: Run) -> None:
 def read_runs(file: Path) -> list[Run]:
     """Read all runs. Raises BadResultFile or OSError."""
     try:
-        with open_source(file) as source:
-            numbered = list(read_objects(source))
+        lines = read_text(file).split("\n")
     except InputError as error:
         raise BadResultFile(str(error)) from error
-    for number, run in numbered:
+    runs: list[Run] = []
+    for number, line in enumerate(lines, 1):
+        if not line.strip():
+            continue
         try:
+            run = parse_json(line)
             str(run["machine"]["date"]), run["rows"][0]["ratio"]  # required fields
         except (IndexError, KeyError, TypeError, ValueError) as error:
             raise BadResultFile(
                 f"{file}:{number} is not a `compare` result; remove the line"
             ) from error
-    return [run for _, run in numbered]
+        runs.append(run)
+    return runs

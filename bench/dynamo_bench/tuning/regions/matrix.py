@@ -10,7 +10,7 @@ from unicodedata import combining, normalize
 from dynamo.model.placements import REGIONS_MAX
 from dynamo.toolkit.inputs.errors import InputError, warn
 from dynamo.toolkit.inputs.numbers import parse_decimal
-from dynamo.toolkit.inputs.source import read_text
+from dynamo.toolkit.inputs.text import read_text
 
 BLANKS = ("", "-", "n/a")
 

@@ -37,7 +37,7 @@ from dynamo_client.cli.output import (
     lenient_codec,
     parse_context,
 )
-from dynamo_client.cli.parameters import Blind, Strict, TableName
+from dynamo_client.cli.parameters import Blind, Encoding, Strict, TableName
 from dynamo_client.cli.result import PARTIAL_READ, CommandResult, describe_expiry
 from dynamo_client.cli.runner import exit_on_error, run
 from dynamo_client.cli.usage import NumericArgumentsCommand
@@ -68,6 +68,7 @@ def batch_put(
     table: TableName,
     blind: Blind = False,
     strict: Strict = False,
+    encoding: Encoding = "utf-8",
 ) -> None:
     """Write many items from stdin.
 
@@ -76,7 +77,7 @@ def batch_put(
     """
     with exit_on_error(context):
         stdin, copy = open_stdin('lines {"key": …, "value": …}'), BytesIO()
-        batches = [*_read_batches(join_pieces(_copy_pieces(stdin, copy)))]
+        batches = [*_read_batches(join_pieces(_copy_pieces(stdin, copy)), encoding)]
 
     async def action(db: Database) -> CommandResult:
         if (model := await find_model(db, table)) is None:
@@ -84,7 +85,8 @@ def batch_put(
         if not isinstance(model, DynamoDBModel):
             return await _put_transactional(db, table, model, batches)
         copy.seek(0)  # floats have rounded its numbers of 38 digits
-        return await _put_transactional(db, table, model, [*_read_batches(copy, is_exact=True)])
+        exact = [*_read_batches(copy, encoding, is_exact=True)]
+        return await _put_transactional(db, table, model, exact)
 
     run(context, action, is_write=True)
 
@@ -97,13 +99,15 @@ def batch_delete(
         list[str] | None, typer.Argument(metavar="KEY", help="Partition keys, as text.")
     ] = None,
     strict: Strict = False,
+    encoding: Encoding = "utf-8",
 ) -> None:
     """Delete many items.
 
     Without a KEY, each line of stdin is JSON, such as {"key": "alice"}, optionally with sort_key.
     """
     with exit_on_error(context):
-        items = [(key, "") for key in keys] if keys else _read_keys(open_stdin('lines {"key": …}'))
+        items = [(key, "") for key in keys or ()]
+        items = items or _read_keys(open_stdin('lines {"key": …}'), encoding)
     run(context, lambda db: _delete_all(db, table, items, strict), is_write=True)
 
 
@@ -239,12 +243,14 @@ def _copy_pieces(stream: IO[bytes], copy: IO[bytes]) -> Iterator[bytes]:
         yield piece
 
 
-def _read_batches(stream: IO[bytes], *, is_exact: bool = False) -> Iterator[list[Write]]:
+def _read_batches(
+    stream: IO[bytes], encoding: str, *, is_exact: bool = False
+) -> Iterator[list[Write]]:
     """Split the input into batches; a repeated item starts a new one. Raises InvalidRequest."""
     batch: list[Write] = []
     items: set[tuple[str, str]] = set()
     size = 0
-    for write, write_size in _read_writes(stream, is_exact):
+    for write, write_size in _read_writes(stream, encoding, is_exact):
         item = (write.key, write.sort_key)
         size += write_size
         if batch and (item in items or len(batch) == BATCH_ITEMS_MAX or size > BATCH_BYTES_MAX):
@@ -256,10 +262,10 @@ def _read_batches(stream: IO[bytes], *, is_exact: bool = False) -> Iterator[list
         yield batch
 
 
-def _read_writes(stream: IO[bytes], is_exact: bool) -> Iterator[tuple[Write, int]]:
+def _read_writes(stream: IO[bytes], encoding: str, is_exact: bool) -> Iterator[tuple[Write, int]]:
     """Yield each record's write and its size in bytes. Raises InvalidRequest."""
     try:
-        with open_source(stream) as source:
+        with open_source(stream, encoding) as source:
             records = read_records(source, ("key", "value"), exact_numbers=is_exact)
             for number, record in records:
                 try:
@@ -273,11 +279,11 @@ def _read_writes(stream: IO[bytes], is_exact: bool) -> Iterator[tuple[Write, int
         raise InvalidRequest(str(error)) from None
 
 
-def _read_keys(stream: IO[bytes]) -> list[tuple[str, str]]:
+def _read_keys(stream: IO[bytes], encoding: str) -> list[tuple[str, str]]:
     """Return each record's key and sort key. Raises InvalidRequest."""
     items: list[tuple[str, str]] = []
     try:
-        with open_source(stream) as source:
+        with open_source(stream, encoding) as source:
             for number, raw in read_records(source, ("key",)):
                 record = respell_fields(drop_added_fields(raw, ("key", "sort_key")), FIELDS)
                 if record.keys() - {"sort_key"} != {"key"}:

@@ -10,11 +10,12 @@ from dynamo.toolkit.terminal.output_thread import drain_output
 from dynamo_client.cli.application import app
 from dynamo_client.cli.input import open_stdin
 from dynamo_client.cli.output import DONE, print_text
-from dynamo_client.cli.parameters import TableName
+from dynamo_client.cli.parameters import Encoding, TableName
 from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import exit_on_error, progress_reporter, run
 from dynamo_client.database import Database
 from dynamo_client.table_kinds import find_model
+from dynamo_client.transfer.column_types import parse_type_options
 from dynamo_client.transfer.export_files import STDIO, can_resume, partial_path
 from dynamo_client.transfer.exporter import export_file
 from dynamo_client.transfer.import_report import ImportReport
@@ -82,14 +83,24 @@ def import_(
     sort_key: Annotated[
         str | None, typer.Option(metavar="FIELD", help="The field that holds the sort key.")
     ] = None,
-    encoding: Annotated[
-        str | None, typer.Option(metavar="NAME", help="The text encoding (default: detected).")
+    types: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--type",
+            metavar="COLUMN=TYPE",
+            help="The type of a CSV or XLSX column: text, bool, int, float, decimal, date or "
+            "datetime. Repeatable.",
+        ),
     ] = None,
+    encoding: Encoding = "utf-8",
     ignore_ttl: Annotated[
         bool, typer.Option("--ignore-ttl", help="Ignore the expiry times in the file.")
     ] = False,
     keep_totals: Annotated[
-        bool, typer.Option("--keep-totals", help="Import rows that sum up the rows above them.")
+        bool, typer.Option("--keep-totals", help="Import rows that may hold totals or units.")
+    ] = False,
+    skip_totals: Annotated[
+        bool, typer.Option("--skip-totals", help="Leave out rows that may hold totals or units.")
     ] = False,
     rows: Annotated[
         str | None,
@@ -108,11 +119,21 @@ def import_(
     ] = False,
 ) -> None:
     """Import a file, replacing items with the same keys."""
-    options = ImportOptions(
-        skip, key, sort_key, encoding, ignore_ttl, keep_totals, rows, skip_invalid, dry_run
-    )
-    if file == STDIO:
-        with exit_on_error(context):
+    with exit_on_error(context):
+        options = ImportOptions(
+            skip=skip,
+            key=key,
+            sort_key=sort_key,
+            encoding=encoding,
+            ignore_ttl=ignore_ttl,
+            keep_totals=keep_totals,
+            rows=rows,
+            skip_invalid=skip_invalid,
+            dry_run=dry_run,
+            skip_totals=skip_totals,
+            types=parse_type_options(types or ()),
+        )
+        if file == STDIO:
             open_stdin("lines of JSON")
 
     async def action(db: Database) -> CommandResult:

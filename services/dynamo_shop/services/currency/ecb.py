@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.toolkit.inputs.tables import read_table
+from dynamo.toolkit.inputs.text import decode_text
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, ExchangeRate
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.money import DECIMALS
@@ -32,8 +33,8 @@ class ReferenceRates(NamedTuple):
 
 def read_ecb_file(data: bytes) -> ReferenceRates:
     """Return the rates of the file's latest day. Raises InvalidArgument."""
-    text = _decode(data)
     try:
+        text = _decode(data)
         rows = _read_xml(text) if text.startswith("<") else _read_csv(text)
         days = {_parse_day(day): rates for day, rates in rows}
     except ElementTree.ParseError as error:
@@ -76,16 +77,13 @@ def merge_rates(settings: CurrencySettings, file: ReferenceRates, today: date) -
 
 
 def _decode(data: bytes) -> str:
-    encoding = None
+    """Raises InputError or InvalidArgument."""
     if len(data) <= FILE_BYTES_MAX:
-        try:
-            with open_source(io.BytesIO(data)) as source:
-                data, encoding = source.stream.read(FILE_BYTES_MAX + 1), source.encoding
-        except InputError as error:
-            raise _refuse(f"cannot be read ({error.problem})") from None
+        with open_source(io.BytesIO(data)) as source:
+            data = source.stream.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
         raise _refuse(f"has more than {FILE_BYTES_MAX:,} bytes")
-    return data.decode(encoding or "utf-8-sig", errors="replace").lstrip()
+    return decode_text(data, "the ECB file").lstrip()
 
 
 def _read_xml(text: str) -> Iterator[tuple[str, dict[str, str]]]:

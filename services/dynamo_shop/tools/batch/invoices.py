@@ -44,13 +44,13 @@ class _Invoice(NamedTuple):
     names: dict[str, str]
 
 
-def read_invoices(file: Path, required: Sequence[str] = ()) -> Invoices:
+def read_invoices(file: Path, required: Sequence[str] = (), encoding: str = "utf-8") -> Invoices:
     """Read all invoices but cancellations. Raises InvalidArgument or OSError.
 
     Optional columns may be missing or damaged unless they are `required`.
     """
     try:
-        with open_source(file) as source:
+        with open_source(file, encoding) as source:
             table = read_table(source, (*_KEYS, *required), lossy=True)
             invoices = _group_lines(table, QUANTITY in required)
             times = _parse_dates(table.name, invoices, DATE in required)

@@ -8,6 +8,7 @@ from pathlib import Path
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.source import open_source
 from dynamo.toolkit.inputs.tables import MissingColumns, NumberedRow, read_table
+from dynamo.toolkit.inputs.totals import screen_totals
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.tools.importer import columns, invoices, merchant, xml_feeds
 from dynamo_shop.tools.importer.contents import FileContents
@@ -22,14 +23,18 @@ def read_product_file(
 ) -> FileContents:
     """Read the whole file without touching the shop. Raises InvalidArgument or OSError."""
     options = options or ReadOptions()
+    notes: list[str] = []
     try:
-        with open_source(file, encoding) as source:
+        with open_source(file, encoding or "utf-8") as source:
             if xml_feeds.is_xml(source):
                 table = xml_feeds.read_feed(source)
             else:
                 padded = PaddedSource(source.name, source.format, source.stream, source.encoding)
                 padded = replace(padded, marks_bad_records=options.skips_invalid)
                 table = read_table(padded, *invoices.HEADERS, *columns.HEADERS)
+                if options.totals != "keep":
+                    on_skip = notes.append if options.totals == "skip" else None
+                    table = replace(table, rows=screen_totals(table, on_skip))
             problems, rows = Spool[str](), options.progress.track("rows read", table.rows)
             table = replace(table, rows=_skip_malformed(rows, problems))
             if any(map(table.has, invoices.HEADERS)):
@@ -39,6 +44,7 @@ def read_product_file(
                 contents = merchant.read_products(limit_rows(table), currency, options)
             for problem in problems:
                 contents.problems.append(problem)
+            contents.notes += notes
             return contents
     except MissingColumns as error:
         found = error.problem.partition(", but ")[2]

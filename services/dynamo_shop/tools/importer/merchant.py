@@ -4,8 +4,6 @@ import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain, pairwise
-from typing import Any
 
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.tables import InputTable
@@ -27,11 +25,9 @@ from dynamo_shop.tools.importer.price_notes import FREE_WARNING
 from dynamo_shop.tools.importer.prices import PriceParser, has_local_date
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
-from dynamo_shop.tools.importer.totals import is_total
 
 SKU_CHARS = 200
 """Longer SKUs are told apart by the hash in their ids."""
-_END: Any = object()
 
 
 def read_products(table: InputTable, currency: str | None, options: ReadOptions) -> FileContents:
@@ -41,13 +37,8 @@ def read_products(table: InputTable, currency: str | None, options: ReadOptions)
     except ValueError as error:
         raise InputError(table.name, None, str(error)) from None
     rows, types, notes = RowFamilies(table.name, columns, table.separator), set[str](), LineNotes()
-    for at, ((line, read), following) in enumerate(pairwise(chain(table.rows, [_END]))):
+    for line, read in table.rows:
         row = Row(line, columns.read(read))
-        if at and is_total(row.cells, columns.titles, following is _END):
-            notes.add(
-                "skipped as a row of totals; give it a SKU and a name if it is a product", line
-            )
-            continue
         rows.add(row)
         for warning in columns.list_warnings(read):
             notes.add(warning, line)

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, tzinfo
+from typing import Literal
 
 from dynamo_shop.tools.importer.progress import Progress
 
@@ -27,3 +28,5 @@ class ReadOptions:
     progress: Progress = field(default_factory=Progress)
     skips_invalid: bool = False
     """Whether a row of the wrong length is a problem of its line, rather than of the file."""
+    totals: Literal["refuse", "keep", "skip"] = "refuse"
+    """What to do with rows that may hold totals or units."""

@@ -18,8 +18,8 @@ _ADDED_COLUMN = re.compile(r"(Attribute|Download) \d+ |Meta: ")
 
 @dataclass(frozen=True)
 class PaddedSource(Source):
-    def lines(self, *, lossy: bool = False) -> Iterator[str]:
-        lines, taken = super().lines(lossy=lossy), list[str]()
+    def lines(self) -> Iterator[str]:
+        lines, taken = super().lines(), list[str]()
 
         def take() -> Iterator[str]:
             row = TextMeter()

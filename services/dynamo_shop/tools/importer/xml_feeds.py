@@ -23,10 +23,7 @@ _LISTS = ("additional_image_link", "product_type")
 
 def is_xml(source: Source) -> bool:
     stream = source.stream
-    if isinstance(stream, io.BytesIO):
-        head = stream.getvalue()
-    else:
-        head = stream.peek(200) if isinstance(stream, io.BufferedReader) else b""
+    head = stream.peek(200) if isinstance(stream, io.BufferedReader) else b""
     text = head[:200].replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe \t\r\n")
     return text.startswith((b"<?xml", b"<rss", b"<feed"))
 

@@ -96,5 +96,7 @@ def test_invalid_line_writes_nothing(dynamo: Dynamo, text: str, message: str) ->
 
 @pytest.mark.parametrize("text", ['[{"key": 17, "value": "Zoë"}]', "Value;Key\nZoë;17\n"])
 def test_batch_put_reads_arrays_and_csv(dynamo: Dynamo, text: str) -> None:
-    assert dynamo("batch-put", "cart", input=text.encode("utf-16")).stdout == "1 applied\n"
+    data = text.encode("utf-16")
+    assert "--encoding" in dynamo("batch-put", "cart", input=data).stderr
+    assert dynamo("batch-put", "cart", "--encoding", "utf-16", input=data).stdout == "1 applied\n"
     assert dynamo("get", "cart", "17").stdout == "Zoë\n"

@@ -23,7 +23,7 @@ from timing.polling import poll
 from typer.testing import CliRunner, Result
 
 from dynamo.config import builtin
-from dynamo_client import sync
+from dynamo_client import sync, typed_values
 from dynamo_client.cli import app
 from dynamo_client.cli.output import format_context
 from dynamo_client.transfer.export_files import JsonLinesWriter
@@ -299,6 +299,26 @@ def test_an_import_streams_only_changes_and_names_a_bad_line(site: Site) -> None
     pages = [site.root.transactions.read_log(log, shard) for shard in range(log.shards)]
     streamed = sorted((each.new for page in pages for each in page.records), key=len)
     assert streamed == [{"key": {"N": "2"}}, {"key": {"N": "1"}, "value": {"N": EXACT}}]
+
+
+def test_declared_types_reach_numeric_indexes_and_typed_readers(site: Site) -> None:
+    @dataclass
+    class Product:
+        price: Decimal
+        stock: int
+
+    rows, types = "id;price;stock\ntea;265,0;7\n", "--type price=decimal --type stock=int"
+    name = site.create("--kind transactional --index by-price=price:number")
+    site.run(f"import {name} -", rows, status=2)
+    site.run(f"import {name} - {types}", rows)
+    assert site.root.transactions.table(name, typed_values.typed(Product)).get("tea") == Product(
+        Decimal(265), 7
+    )
+    name = site.create("--kind dynamodb --key id --index by-price=price:number")
+    site.run(f"import {name} - {types}", rows)
+    assert site.aws.scan(TableName=name, IndexName="by-price")["Items"] == [
+        {"id": {"S": "tea"}, "price": {"N": "265"}, "stock": {"N": "7"}}
+    ]
 
 
 def test_a_transactional_table_from_creation_to_its_drop(site: Site, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Parquet from pandas, and folders of parts, compared with what pandas and pyarrow read."""
 
 import json
+import subprocess
 from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
@@ -143,15 +144,21 @@ def test_keys_and_values_take_no_other_column(tmp_path: Path, caplog: Any) -> No
         (".hoodie/hoodie.properties", "Hudi"),
         ("metadata/v1.metadata.json", "Iceberg"),
         ("_temporary/0/part.parquet", "not finished"),
+        (".spark-staging-1/part.parquet", "not finished"),
+        ("_spark_metadata/0", "streaming"),
+        ("base_0000002/000000_0", "Hive"),
+        ("_committed_1", "damaged _committed_1"),
         ("z.parquet", "z.parquet is not Parquet"),
     ],
 )
+@pytest.mark.parametrize("inner", ["", "export/day=2"])
 def test_a_folder_that_may_not_import_whole_is_refused(
-    tmp_path: Path, other: str, problem: str
+    tmp_path: Path, inner: str, other: str, problem: str
 ) -> None:
     write(tmp_path / "a.parquet", name=["a"])
-    (tmp_path / other).parent.mkdir(parents=True, exist_ok=True)
-    (tmp_path / other).write_text("{}")
+    write(tmp_path / inner / "b.parquet", name=["b"])
+    (tmp_path / inner / other).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / inner / other).write_text("{}")
     with pytest.raises(InvalidRequest, match=problem):
         next(RowReader(ImportOptions(key="name")).read(str(tmp_path)))
 
@@ -174,4 +181,77 @@ def test_a_partition_of_such_a_table_is_refused_too(
     (tmp_path / marker).write_text("{}")
     with pytest.raises(InvalidRequest, match=problem):
         read(tmp_path / named)
+    (tmp_path / "latest").symlink_to(tmp_path / named)
+    with pytest.raises(InvalidRequest, match=problem):
+        read(tmp_path / "latest")
     assert read(tmp_path / "copy") == [{"name": "a"}]
+
+
+@pytest.mark.parametrize(
+    "stale", ["part-0-tid-1-old.parquet", "part-0-tid-2-retry.parquet", "part-0-tid-3-new.parquet"]
+)
+def test_only_parts_that_databricks_committed_count(tmp_path: Path, stale: str) -> None:
+    folder, old, valid = tmp_path / "day=1", "part-0-tid-1-old.parquet", "part-0-tid-2-a.parquet"
+    write(folder / valid, name=["a"])
+    for id in "123":
+        (folder / f"_started_{id}").touch()
+    (folder / "_committed_1").write_text(json.dumps({"added": [old], "removed": []}))
+    (folder / "_committed_2").write_text(json.dumps({"added": [valid], "removed": [old]}))
+    assert read(tmp_path) == [{"name": "a", "day": 1}]
+    write(folder / stale, name=["b"])
+    with pytest.raises(InvalidRequest, match=f"{stale}.*VACUUM"):
+        read(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("writer", "values"),
+    [
+        ("DuckDB", [1, None]),
+        ("DuckDB version v1.4.2 (build 68d7555f68)", [1, None]),
+        ("DuckDB version v1.10.0 (build 68d7555f68)", ["1", "NULL"]),
+        ("parquet-mr version 1.15.2", ["1", "NULL"]),
+    ],
+)
+def test_null_means_null_only_from_an_early_duckdb(
+    tmp_path: Path, writer: str, values: list[Any]
+) -> None:
+    for folder in "n=1", "n=NULL":
+        file = write(tmp_path / folder / "f.parquet", name=["a"])
+        data, old = file.read_bytes(), pyarrow.parquet.read_metadata(file).created_by
+        footer_bytes = int.from_bytes(data[-8:-4], "little") + len(writer) - len(old)
+        data = data[:-8].replace(*(bytes([len(each)]) + each.encode() for each in (old, writer)))
+        file.write_bytes(data + footer_bytes.to_bytes(4, "little") + b"PAR1")
+    assert [row["n"] for row in read(tmp_path)] == values
+    assert read(file) == [{"name": "a", "n": values[1]}]
+
+
+def test_pandas_null_partitions(tmp_path: Path) -> None:
+    frame = pandas.DataFrame({"name": [*"ab"], "city": [None, "NULL"], "share": [None, 0.5]})
+    frame.to_parquet(tmp_path, partition_cols=["city", "share"])
+    assert read(tmp_path) == [
+        {"name": "b", "city": "NULL", "share": 0.5},
+        {"name": "a", "city": None, "share": None},
+    ]
+
+
+def test_one_process_probes_all_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    children, start = [], subprocess.Popen
+
+    def start_child(*arguments: Any, **options: Any) -> Any:
+        children.append(start(*arguments, **options))
+        return children[-1]
+
+    monkeypatch.setattr(subprocess, "Popen", start_child)
+    for day in range(5):
+        write(tmp_path / f"day={day}/f.parquet", name=[str(day)])
+    assert len(read(tmp_path)) == 5
+    assert [child.poll() is not None for child in children] == [True]
+
+
+def test_a_later_part_is_probed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dynamo.toolkit.inputs.sizes.RECORD_MEMORY_BYTES_MAX", 20 << 20)
+    write(tmp_path / "a.parquet", name=["a"])
+    column = pyarrow.ListArray.from_arrays([*range(101), 4_000_100], pyarrow.repeat(0, 4_000_100))
+    write(tmp_path / "b.parquet", name=range(101), v=column)
+    with pytest.raises(InvalidRequest, match=r"b.parquet: row 101 .*damaged file"):
+        read(tmp_path)

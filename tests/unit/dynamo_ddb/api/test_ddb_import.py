@@ -101,9 +101,9 @@ def test_a_described_and_scanned_table_is_copied_with_its_index(
         ddb.put_item(TableName=source, Item=item)
     definition, scan = tmp_path / "table.json", tmp_path / "scan.json"
     described = ddb.describe_table(TableName=source)["Table"] | {"Replicas": [{"RegionName": "a"}]}
-    definition.write_text(json.dumps({"Table": described}, default=str))
+    definition.write_text(json.dumps({"Table": described}, default=str), "utf-16")
     scan.write_text(json.dumps(ddb.scan(TableName=source, Limit=2), indent=4), "utf-16")
-    assert run(name, scan, "--definition", definition)[0] == 0
+    assert run(name, scan, "--definition", definition, "--encoding", "utf-16")[0] == 0
     assert "stops before the table's end" in caplog.text
     assert "Replicas is not supported" in caplog.text
     scan.write_text(json.dumps(items))
@@ -145,7 +145,7 @@ def test_every_bad_line_is_named_and_nothing_is_written(
         ("manifest-summary.json", b'{"outputFormat": "ION"}', "Ion is not supported"),
         ("manifest-files.json", None, "may be unfinished"),
         ("manifest-files.json", b"", "lists 0 items"),
-        ("manifest-files.json", b'{"itemCount": 1, "dataFileS3Key": "0.json.gz"}' * 2, "twice"),
+        ("manifest-files.json", b'{"itemCount": 1, "dataFileS3Key": "0.json.gz"}\n' * 2, "twice"),
         ("manifest-files.json", b'{"a": [' + b"{}," * 20_000 + b"{}]}", "longer than"),
         ("manifest-summary.json", b'{"exportType": "INCREMENTAL_EXPORT"}', "incremental"),
     ],

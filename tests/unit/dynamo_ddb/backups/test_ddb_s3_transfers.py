@@ -86,7 +86,7 @@ def test_an_export_has_dynamodbs_layout(
     for key, content in files.items():
         (tmp_path / key).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / key).write_bytes(content)
-    (file,) = find_files([tmp_path / "out"])
+    (file,) = find_files([tmp_path / "out"], "utf-8")
     assert len([*file.read(read_json_entries)]) == 3
 
 

@@ -91,10 +91,10 @@ def test_invalid_settings_name_the_field(changes: dict[str, Any], field: str) ->
         XML,
         CSV,
         compress(CSV),
-        CSV.decode().replace("\n", "\r\n").encode("utf-16"),
+        CSV.decode().replace("\n", "\r\n").encode("utf-8-sig"),
         b"Rates\n" + CSV.replace(b",", b";").lower(),
     ],
-    ids=["xml", "csv", "zip", "utf-16", "spreadsheet"],
+    ids=["xml", "csv", "zip", "windows", "spreadsheet"],
 )
 def test_ecb_files_give_cross_rates_and_keep_newer_ones(file: bytes) -> None:
     read = read_ecb_file(file)

@@ -18,6 +18,7 @@ from dynamo_shop.tools.importer.cells import parse_id, parse_price, parse_weight
 from dynamo_shop.tools.importer.contents import FileContents
 from dynamo_shop.tools.importer.files import read_product_file
 from dynamo_shop.tools.importer.loading import ProductLoader
+from dynamo_shop.tools.importer.options import ReadOptions
 
 
 def read(folder: Path, content: str | bytes, currency: str | None = None) -> FileContents:
@@ -35,7 +36,7 @@ def read(folder: Path, content: str | bytes, currency: str | None = None) -> Fil
         gzip.compress(
             "id,name,price_eur,qty,weight_kg\nm1,Café Mug,1234.5,7,.35\n".encode(), mtime=0
         ),
-        "Artikelnummer;Name;Preis;Bestand;Grams\nm1;Café Mug;EUR 1234,5;7;350\n".encode("cp1252"),
+        "Artikelnummer;Name;Preis;Bestand;Grams\nm1;Café Mug;EUR 1234,5;7;350\n",
     ],
 )
 def test_ordinary_spellings(tmp_path: Path, content: str | bytes) -> None:
@@ -194,21 +195,40 @@ async def test_a_repeated_import_changes_nothing(tmp_path: Path) -> None:
         assert (mug.price, mug.brand, await count_units()) == (money("6"), "Acme", 4)
 
 
+def test_another_encoding_must_be_declared(tmp_path: Path) -> None:
+    with pytest.raises(InvalidArgument, match=r"line 2.*--encoding"):
+        read(tmp_path, "name,price\nŁódź,5\n".encode("cp1250"))
+    (stocked,) = read_product_file(tmp_path / "products.csv", None, "cp1250").products
+    assert stocked.product.name == "Łódź"
+
+
 @pytest.mark.parametrize(
-    ("rows", "ids", "lines"),
+    ("rows", "ids", "line"),
     [
-        ("Total,,70.00,18", "a", "line 3"),
-        (",Total:,70.00,18\n,,,", "a", "line 3"),
-        (',,"$1,070.00",18', "a", "line 3"),
-        ("Subtotal,,30,9\nb,B,40,9\nGrand total,,=SUM(C2:C4),", "ab", "lines 3, 5"),
-        ("t,Total,70.00,18", "at", ""),
-        (",Total,7.0E+01,18\nb,B,40,9", "ab", "line 3"),
+        ("a,A,30,9\nTotal,,70.00,18", "a", 3),
+        ("a,A,30,9\n,Total:,70.00,18\n,,,", "a", 3),
+        ("a,A,30,9\nSubtotal,,30,9\nb,B,40,9\nGrand total,,=SUM(C2:C4),", "ab", 5),
+        ("a,A,30,9\n,Total,7.0E+01,18\nb,B,40,9", "ab", 3),
+        (",,EUR,pcs\na,A,30,9", "a", 2),
     ],
 )
-def test_a_row_of_totals_is_skipped_with_a_note(
-    tmp_path: Path, rows: str, ids: str, lines: str
+def test_a_row_of_totals_is_skipped_only_on_request(
+    tmp_path: Path, rows: str, ids: str, line: int
 ) -> None:
-    contents = read(tmp_path, f"sku,name,price,stock\na,A,30.00,9\n{rows}\n")
+    with pytest.raises(InvalidArgument, match=f"line {line} .*--keep-totals.*--skip-totals"):
+        read(tmp_path, f"sku,name,price,stock\n{rows}\n")
+    contents = read_product_file(tmp_path / "products.csv", None, None, ReadOptions(totals="skip"))
     assert [each.product.product_id.lower() for each in contents.products] == list(ids)
     assert not contents.problems
-    assert "".join(note.partition(":")[0] for note in contents.notes if "totals" in note) == lines
+    assert f"line {line} " in contents.notes[-1]
+
+
+def test_a_product_may_be_called_total(tmp_path: Path) -> None:
+    assert len(read(tmp_path, "sku,name,price\na,A,30\nt,Total,30\n").products) == 2
+    (file := tmp_path / "f").write_text("name,price\nA,30\nTotal,30\n")
+    assert len(read_product_file(file, None, None, ReadOptions(totals="keep")).products) == 2
+
+
+def test_figures_without_a_product_are_invalid(tmp_path: Path) -> None:
+    (problem,) = read(tmp_path, 'sku,name,price,stock\na,A,30,9\n,,"$1,070.00",18\n').problems
+    assert problem.startswith("line 3")

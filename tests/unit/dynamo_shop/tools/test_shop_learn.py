@@ -48,10 +48,12 @@ def test_invoices_of_a_file_are_baskets(tmp_path: Path) -> None:
 
 
 def test_a_spreadsheets_file_is_read(tmp_path: Path) -> None:
-    """It has a byte order mark, Latin-1, and a row that ends early."""
+    """It has Latin-1, and a row that ends early."""
     file = tmp_path / "a.csv"
-    file.write_bytes(b"\xef\xbb\xbfInvoiceNo,StockCode,Price\n1,mug,\xa33\n2\n")
-    assert read_invoices(file).purchases == [Purchase({"mug": 1})]
+    file.write_bytes(b"InvoiceNo,StockCode,Price\n1,mug,\xa33\n2\n")
+    with pytest.raises(InvalidArgument, match=r"line 2.*--encoding"):
+        read_invoices(file)
+    assert read_invoices(file, encoding="latin-1").purchases == [Purchase({"mug": 1})]
 
 
 def test_dates_and_customers_in_local_notation(tmp_path: Path) -> None:
