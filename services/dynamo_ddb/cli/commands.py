@@ -255,7 +255,10 @@ def import_(
     ] = None,
     sort_key: Annotated[str | None, typer.Option(help="And this one as the sort key.")] = None,
     encoding: Annotated[
-        str, typer.Option(metavar="NAME", help="The text encoding of the data and the definition.")
+        str,
+        typer.Option(
+            metavar="NAME", help="The text encoding of the definition, and of a scan's output."
+        ),
     ] = "utf-8",
     seeds: Seeds = DEFAULT_SEEDS,
     tls_ca: TlsCa = None,

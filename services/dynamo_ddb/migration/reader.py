@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -86,7 +85,10 @@ def _take_batch(entries: Iterator[ImportedItem], check: ItemCheck) -> Batch:
 
 
 def find_files(paths: Sequence[Path], encoding: str) -> list[DataFile]:
-    """Return the data files of export directories, and other files as they are."""
+    """Return the data files of export directories, and other files as they are.
+
+    `encoding` applies only to those others, because DynamoDB writes its exports in UTF-8.
+    """
     files: list[DataFile] = []
     for path in paths:
         if not path.is_dir() and not path.is_file():
@@ -95,7 +97,8 @@ def find_files(paths: Sequence[Path], encoding: str) -> list[DataFile]:
         if not (found := list_data_files(path)):
             problem = "no manifest-files.json or data/*.json.gz here; name an export or its files"
             raise InputError(str(path), None, problem)
-        files += [replace(file, encoding=encoding) for file in found]
+        is_export = found != [DataFile(str(path))] or path.name.endswith(".json.gz")
+        files += found if is_export else [DataFile(str(path), encoding=encoding)]
     # A shell pattern such as `export/*` names the same files through both manifests.
     return list(dict.fromkeys(files))
 

@@ -74,6 +74,20 @@ def test_an_export_arrives_exactly_and_may_be_repeated(
     assert found == {**EVERY_TYPE, **wire(raw=raw), "sets": sets}
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1252"])
+def test_an_export_is_utf_8_whatever_the_encoding_of_its_definition(
+    run: Run, ddb: Client, name: str, tmp_path: Path, encoding: str
+) -> None:
+    export, definition = write_export(tmp_path, [wire(pk="Łódź")]), tmp_path / "table.json"
+    data = export / "data/0.json.gz"
+    data.write_bytes(gzip.compress('{"Item": {"pk": {"S": "Łódź"}}}\n'.encode()))
+    described = ddb.describe_table(TableName=create_table(ddb))["Table"]
+    definition.write_text(json.dumps({"Table": described}, default=str), encoding)
+    for path in (export, data):
+        assert run(name, path, "--definition", definition, "--encoding", encoding)[0] == 0
+        assert ddb.scan(TableName=name)["Items"] == [wire(pk="Łódź")]
+
+
 def test_a_decompressed_file_is_found_with_and_without_manifests(tmp_path: Path) -> None:
     data = write_export(tmp_path, [wire(pk="a")], [wire(pk="b")]) / "data"
     (data / "0.json").touch()
