@@ -75,13 +75,16 @@ def find_total_label(cells: list[Any]) -> str:
 
 
 def _find_unit(cells: list[Any], below: list[Any]) -> str:
-    """Return a unit of a row that has only units, at least one of them above a number, or ""."""
+    """Return a unit of a row that has only units, at least one of them above a number, or "".
+
+    A word in the first column is not enough, because it may be the key of an otherwise empty row.
+    """
     unit = ""
-    for cell, under in zip(cells, below, strict=False) if len(cells) > 1 else ():
+    for index, (cell, under) in enumerate(zip(cells, below, strict=False)):
         text, under = (str(each).strip()[:_CELL_CHARS] for each in (cell, under))
         is_unit = text.strip("-") and (_UNIT.fullmatch(text) or _UNIT_NOTE.fullmatch(text))
         if is_unit and _NUMBER.fullmatch(under):
-            unit = text
+            unit = text if index else ""
         elif not (_UNIT_NOTE.fullmatch(text) or (is_unit and not under)):
             return ""
     return unit

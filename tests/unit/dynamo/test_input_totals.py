@@ -36,6 +36,7 @@ def read_keys(file: Path, content: str | bytes, **options: Any) -> list[str]:
         (SALES + "3,Total,=SUM(C2:C3),1200.5", 4),
         (HEADER + "Total,,5,1200.5\n" + ROWS, 2),
         (HEADER + ",,,$\n" + ROWS, 2),
+        ("time,length,id\ns,m,\n1,2,a\n3,4,b\n", 2),
         (HEADER + "-,-,pcs,EUR\n" + ROWS, 2),
         (HEADER + "Unit,,m2,in EUR\n" + ROWS, 2),
         (HEADER + "(code),(text),[1000 pcs],(€)\n" + ROWS, 2),
@@ -59,6 +60,8 @@ def test_the_user_decides(
         "id,name,year\n1,Alien,1979\n2,Total Recall,1990\n",
         "id\nroot\n1\ntotal\n",
         "id,price\nmug,free\npot,3\n",
+        "id,parent\nadmin,\n1001,7\n",
+        "id,width,height\nroot,-,-\n2,3,4\n",
         SALES + "Total,Energy,5,1\n",
     ],
 )
