@@ -215,6 +215,8 @@ def _build_table(
     name, width = source.name, len(header)
     # Spreadsheets omit empty cells at the end of a row; in text, a short row is truncated.
     required = _used_width(header) if separator else 0
+    # Where files from Excel were concatenated, each later header keeps its byte order mark.
+    repeats = [header, [f"\ufeff{header[0]}", *header[1:]]] if width > 1 else []
 
     def data_rows() -> Iterator[NumberedRow]:
         gap = GapMeter(name)
@@ -222,7 +224,7 @@ def _build_table(
             text = "".join(cells) if separator else ""
             if (
                 (not text.strip() if separator else _is_blank(cells))
-                or (width > 1 and cells == header)
+                or cells in repeats
                 or (len(cells) < required and cells[0].startswith("# "))
             ):
                 gap.skip(len(cells) + len(text), line)

@@ -64,6 +64,11 @@ def test_another_encoding_must_be_declared(
     assert read(data, encoding)[-1] == {"id": "2", "name": name}
 
 
+def test_concatenated_files_from_excel() -> None:
+    parts = ["id,name\r\n007,Zoë\r\n", 'id,name\r\n8,"a, b"\r\n']
+    assert read(b"".join(part.encode("utf-8-sig") for part in parts)) == PEOPLE
+
+
 def test_a_command_without_the_option_does_not_suggest_it() -> None:
     with pytest.raises(InputError, match=r"line 1: .*save the file as UTF-8$"):
         read("id\n1\n".encode("utf-16"))
