@@ -267,11 +267,15 @@ class CoordinatorState:
         return own is not None and other is not None and own.name == other.name
 
     def can_vouch(self, peer: NodeId) -> bool:
-        """Return whether a peer would know of a later boot. One that shares the disk may not."""
-        return node_of(peer) != node_of(self.me) or count_nodes(self.rings.members) == 1
+        """Return whether a peer would know of a later boot.
+
+        One that shares the disk may not, nor one that is waiting to join.
+        """
+        members = self.rings.members
+        return (peer in members and node_of(peer) != node_of(self.me)) or count_nodes(members) == 1
 
     def is_cut_off(self) -> bool:
-        """Return whether this node has no link, other than those among its own workers."""
+        """Return whether this node has no link to another member, its own workers aside."""
         return not any(map(self.can_vouch, self.peers.up))
 
     def crosses_regions(self, table: TableId) -> bool:

@@ -199,6 +199,13 @@ OPERATIONS: tuple[Bound, ...] = (
         "unit/dynamo/coordination/test_record_cache.py::test_the_cache_bounds_entry_count_and_size",
     ),
     Bound(
+        "expired values of an item that a write spares",
+        ("dynamo.records.hidden_values:HIDDEN_MAX",),
+        "the write replaces those that expired first",
+        "",
+        "properties/test_hidden_value_properties.py::test_hidden_values_do_not_add_up_without_limit",
+    ),
+    Bound(
         "items tracked by a session, and their age",
         ("dynamo.records.sessions:SESSION_ITEMS_MAX", "dynamo.records.sessions:SESSION_AGE_S"),
         "the oldest is evicted; untracked items are read at N-W+1",

@@ -161,6 +161,29 @@ def test_a_node_hears_a_slow_witness_before_it_votes() -> None:
     run_on_table(Strong, scenario, **SHORT_DAYS)
 
 
+def test_a_node_that_is_waiting_to_join_confirms_no_start() -> None:
+    async def scenario(table: SimulatedTable) -> None:
+        await table.client.put("key", "old")
+        await table.simulation.passing(1000)
+        images = take_images(table, "n3")
+        await table.client.put("key", "new")
+        await table.client.db.create_table("later")  # n4 links in order to pass this epoch on.
+        await table.expect(
+            lambda: table.machines["n4"].process.core.epoch, table.cluster.topology.epoch
+        )
+        for node in "n1", "n2", "n4":
+            await table.kill(node)
+        revert(table, images)
+        for node in "n3", "n4":
+            table.machines[node].start()
+        process = table.machines["n3"].process
+        await table.expect(lambda: process.kernel and process.kernel.state.peers.up, {"n4"})
+        await table.simulation.passing(3000)
+        assert not process.kernel.components.readable.ready
+
+    run_on_table(Sibling, scenario, nodes=3, spares=1)
+
+
 def test_a_node_does_not_wait_for_a_witness_that_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(table: SimulatedTable) -> None:
         cluster, members = table.cluster, MemberFaults(table.cluster)
