@@ -174,8 +174,8 @@ def _convert_scalar(field: Any, value: Any) -> Any:
                 return number
         raise ValueError(f"one of {', '.join(names.values())}")
     if field.type == FieldDescriptor.TYPE_BYTES:
-        try:
-            return base64.b64decode(value, b"-_", validate=True)
+        try:  # Protobuf's JSON allows the standard alphabet and the URL-safe one.
+            return base64.b64decode(str.translate(value, str.maketrans("-_", "+/")), validate=True)
         except TypeError, ValueError:
             raise ValueError("base64 with padding") from None
     if field.type == FieldDescriptor.TYPE_STRING:
