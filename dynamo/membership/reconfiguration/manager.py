@@ -327,6 +327,8 @@ class ReconfigurationManager(Component):
     def status(self, now_ms: float) -> dict[str, Any]:
         topology, change = self.topology, self._change
         optional: dict[str, Any] = {"waits_for_vote": True} if self.waits_for_vote else {}
+        if not self.is_epoch_confirmed:
+            optional["waits_for_epoch"] = True
         if candidates := self._candidates.list_waiting(now_ms):
             optional["candidates"] = [each.describe() for each in candidates.values()]
         if change is None:

@@ -34,10 +34,13 @@ class Requests(NamedTuple):
 
     what: Literal["reads", "writes"]
     is_strong: bool
+    is_strict: bool = False
+    """Set only for the writes of an eventually consistent table without fallback nodes."""
 
 
 READS = frozenset({Requests("reads", False), Requests("reads", True)})
-WRITES = frozenset({Requests("writes", False), Requests("writes", True)})
+STRICT_WRITES = Requests("writes", False, is_strict=True)
+WRITES = frozenset({Requests("writes", False), Requests("writes", True), STRICT_WRITES})
 STRONG = frozenset({Requests("reads", True), Requests("writes", True)})
 
 
@@ -68,7 +71,8 @@ def check_tables(cluster: ClusterReport, known: Sequence[Obstacle]) -> Iterator[
     affected: dict[tuple[str, _Outage], list[str]] = {}
     for table in list_user_tables(cluster):
         reads = outages[Requests("reads", table.items.is_strong)].get(table.name)
-        writes = outages[Requests("writes", table.items.is_strong)].get(table.name)
+        is_strict = not (table.items.is_strong or table.items.sloppy)
+        writes = outages[Requests("writes", table.items.is_strong, is_strict)].get(table.name)
         failing = {"reads": reads, "writes": writes}
         for what, outage in ({"reads and writes": reads} if reads == writes else failing).items():
             if outage is not None:
@@ -118,6 +122,9 @@ def _list_refusing(cluster: ClusterReport) -> Iterator[Obstacle]:
     )
     unsynced = [name for name, host in cluster.hosts() if host.durability == "interval"]
     yield Obstacle(unsynced, f"Restart {_name(unsynced)} with `durability: fsync`.", STRONG)
+    unsure = [name for name, status in cluster.statuses() if status.waits_for_epoch]
+    remedy = f"Wait until other nodes have confirmed the ring to {_name(unsure)}."
+    yield Obstacle(unsure, remedy, [STRICT_WRITES])
     missing = {name: status for name, status in cluster.statuses() if status.partitions_missing}
     unread = [
         at for at, each in missing.items() if each.partitions_merged < each.partitions_missing

@@ -223,6 +223,8 @@ class NodeStatus(Struct, frozen=True):
     change: RingChange | None = None
     waits_for_vote: bool = False
     """Whether it has lost its disk, and no epoch has given it a vote again."""
+    waits_for_epoch: bool = False
+    """Whether it has lost its disk, and too few voters have confirmed its epoch since."""
     restores: tuple[OpenRestore, ...] = ()
     table_losses_ms: tuple[tuple[int, int], ...] = ()
     """The id and time of each table that was rewound without the others."""

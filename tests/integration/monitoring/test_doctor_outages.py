@@ -25,6 +25,7 @@ NAMES = ("catalog", "ledger", "session")
 CONFIG = replace(builtin(), partitions=16, tables=tuple(map(builtin().table, NAMES)))
 WRITES = {(name, "writes") for name in NAMES}
 STRONG = {("ledger", "reads"), ("ledger", "writes")}
+SESSION = {("session", "reads"), ("session", "writes")}
 
 Failures = set[tuple[str, str]]
 
@@ -89,7 +90,7 @@ async def test_a_rebuilding_node_beside_a_stopped_one(tmp_path: Path) -> None:
         shutil.rmtree(tmp_path / "n3")
         async with running_node(cluster.config, "n3", bootstrap=False) as n3:
             await until(lambda: n3.is_linked("n1"), "n3 links")
-            await require_agreement(cluster, STRONG | {("session", "reads")}, "Start n2.")
+            await require_agreement(cluster, STRONG | SESSION, "Start n2.")
             assert "rebuild_waits_for" not in n3.kernel.status()
             assert n3.kernel.status()["rebuild_cannot_reach"] == ["n2"]
             await cluster.start("n2")
