@@ -22,7 +22,8 @@ PROTOCOL_15: Final = 15
 PROTOCOL_16: Final = 16
 PROTOCOL_17: Final = 17
 PROTOCOL_18: Final = 18
-PROTOCOL_MAX: Final = PROTOCOL_18
+PROTOCOL_19: Final = 19
+PROTOCOL_MAX: Final = PROTOCOL_19
 """The newest version that this code supports."""
 
 # The version that added each feature. Compare a version with these names, never with a number.
@@ -122,6 +123,8 @@ V_DISK_LOSS_REPORTS: Final = 18  # link: during a change, a member says that it 
 V_KEPT_LEAVERS: Final = 18  # link: `join` and `replace` can name a leaving member
 V_HINT_HANDOVER: Final = 18  # link: a leaving member's hints may exceed the size limit
 V_PUT_RECEIPTS: Final = 18  # cluster: a strong put leaves a receipt in its slot
+
+V_REQUEST_CHECKS: Final = 19  # cluster: the id of an idempotency key also identifies its request
 
 
 @dataclass(slots=True)

@@ -1,12 +1,16 @@
 """Operation ids derived from a caller's idempotency key (design/retries.md#idempotency-keys).
 
-    keyed id = attempt stamp (8 bytes) + increment flag (1) + hash of the key (7) + marker (4)
+    keyed id = attempt stamp (8 bytes) + increment flag (1) + hash of the key (5) + check (2)
+               + marker (4)
 
 Invariant: two ids on one item name the same write if and only if `write_identity` is equal for
 both. A key carries no time, so each attempt has the stamp of the node that received it.
+
+The check is a hash of the request. Two requests under one key are therefore two writes: the second
+is refused if it meets the first, and applied beside it otherwise.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import Final
 
@@ -18,7 +22,15 @@ KEYS_NEED_UPGRADE: Final = Failure(
     "idempotency keys need protocol 10; upgrade every node and run `dynamo upgrade finalize`",
 )
 
+KEY_IS_USED: Final = Failure(
+    Code.INVALID_REQUEST,
+    "the idempotency key was used for another request to this item; give each write its own key, "
+    "and send the same fields with each attempt",
+)
+
 _STAMP_BYTES: Final = 8
+_HASH_START: Final = 9
+_CHECK_START: Final = 14
 _MARKER: Final = b"\xffKEY"
 """Occupies the sequence number. A packed id that reaches this number is still unique."""
 
@@ -27,6 +39,28 @@ def keyed_operation(stamp: int, key: bytes) -> OperationId:
     """Return the id of an attempt, made at `stamp`, of the write named `key`."""
     digest = blake2b(key, digest_size=7).digest()
     return OperationId(stamp.to_bytes(_STAMP_BYTES, "big") + b"\0" + digest + _MARKER)
+
+
+def bind_request(operation: OperationId, request: bytes) -> OperationId:
+    """Return a keyed id whose check identifies the request. An outcome lookup has no request."""
+    check = blake2b(request, digest_size=2, salt=extract_key_hash(operation)).digest()
+    return OperationId(operation[:_CHECK_START] + check + _MARKER)
+
+
+def extract_key_hash(operation: bytes) -> bytes:
+    """Return the part of a keyed id that all requests under its key share."""
+    return operation[_HASH_START:_CHECK_START]
+
+
+def list_same_key(known: Iterable[OperationId], operation: OperationId) -> list[OperationId]:
+    """Return the known ids that have a keyed id's key, beginning with the attempts of its write."""
+    key_hash = extract_key_hash(operation)
+    found = [each for each in known if each.startswith(key_hash, _HASH_START) and is_keyed(each)]
+    return sorted(found, key=lambda each: not is_same_write(each, operation))
+
+
+def is_same_write(one: bytes, other: bytes) -> bool:
+    return write_identity(one) == write_identity(other)
 
 
 def is_keyed(operation: bytes) -> bool:
@@ -55,7 +89,7 @@ def is_increment(operation: bytes) -> bool:
 
 def write_identity(operation: bytes) -> bytes:
     """Return the part of an id that all attempts of its write share."""
-    return operation[_STAMP_BYTES + 1 :] if operation.endswith(_MARKER) else operation
+    return operation[_HASH_START:] if operation.endswith(_MARKER) else operation
 
 
 def are_distinct_writes(operations: Sequence[OperationId]) -> bool:

@@ -50,7 +50,14 @@ from dynamo.records.expiry_times import (
     merge_expiries,
     share_expiries,
 )
-from dynamo.records.idempotency import is_increment, is_keyed, list_unkeyed, write_identity
+from dynamo.records.idempotency import (
+    is_increment,
+    is_keyed,
+    is_same_write,
+    list_same_key,
+    list_unkeyed,
+    write_identity,
+)
 from dynamo.util.tuples import new_tuple
 
 OVERWRITTEN: Final = 1
@@ -452,21 +459,22 @@ def operation_state(record: Record, operation: OperationId) -> int | None:
 
 
 def resolve_operation(record: Record, operation: OperationId) -> OperationId:
-    """Return the id under which the record knows this write, or `operation` if it has none.
+    """Return the id under which the record knows this id's key, or `operation` if it has none.
 
-    An applied attempt takes precedence over a fence."""
+    An applied attempt of this write comes first, then another request under the key, then a fence.
+    """
     if not is_keyed(operation):
         return operation
-    identity, fence = write_identity(operation), operation
-    for value in record.values:
-        if value.operation.endswith(identity):
-            return value.operation
-    for known, state in record.operations.items():
-        if known.endswith(identity):
-            if state != FENCED:
-                return known
-            fence = known
-    return fence
+    live = [value.operation for value in record.values]
+    known = list_same_key([*live, *record.operations], operation)
+    applied = [each for each in known if operation_state(record, each) != FENCED]
+    return applied[0] if applied else known[-1] if known else operation
+
+
+def is_key_reused(record: Record, operation: OperationId) -> bool:
+    """Return whether the record has applied another request under this id's key, and not this."""
+    known = resolve_operation(record, operation)
+    return not is_same_write(known, operation) and operation_state(record, known) != FENCED
 
 
 def is_below_watermark(record: Record, operation: OperationId) -> bool:

@@ -58,6 +58,7 @@ from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
 from dynamo.protocol import V_DISK_RESERVE, V_PUT_RECEIPTS
+from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RETRIED_FACTOR, RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
 from dynamo.strong.ballot_round import VoterSet, WriteRound
@@ -78,6 +79,7 @@ from dynamo.strong.register import (
     mark_deleted,
     merge_absent,
     raise_version,
+    resolve_key,
 )
 from dynamo.strong.reinstatement import keep_written, reinstate
 from dynamo.strong.requests import (
@@ -515,6 +517,11 @@ class Proposer:
                 register = mark_deleted(register, request.mark_ms)
             return register, read(request, register)
         change = request.change._replace(retried=True) if request.tried else request.change
+        if is_keyed(change.operation):
+            operation = resolve_key(register, change)
+            if operation is None:
+                return register, ChangeOutcome(Verdict.KEY_IS_USED, 0)
+            change = change._replace(operation=operation)
         if request.increment is not None:
             return decide_increment(register, change, request.increment, self._window)
         if request.edit is not None:

@@ -27,7 +27,14 @@ from dynamo.errors import CorruptData
 from dynamo.messages.strong import BallotFields
 from dynamo.messages.ttl import NOT_REPORTED
 from dynamo.model.types import OperationId
-from dynamo.records.idempotency import is_keyed, list_unkeyed, write_identity
+from dynamo.records.idempotency import (
+    extract_key_hash,
+    is_keyed,
+    is_same_write,
+    list_same_key,
+    list_unkeyed,
+    write_identity,
+)
 from dynamo.records.record import RETRIED_MAX, RETRIED_MS, RetryWindow, operation_stamp
 from dynamo.records.restamping import restamp
 from dynamo.strong.formats import UNPACK_ERRORS, pack, unpack_register, unpack_removed
@@ -74,6 +81,8 @@ class Verdict(IntEnum):
     NOT_AN_INTEGER = 6
     MISSING = 7
     """The last three refuse an increment or an edit."""
+    KEY_IS_USED = 8
+    """Another request had this idempotency key. The caller gets a failure instead."""
 
 
 PUT_VERDICT: Final = int(Verdict.CONFLICT)
@@ -262,6 +271,22 @@ def list_puts(register: Register) -> list[tuple[OperationId, int]]:
     receipts = [each for each in list_receipts(register.receipts) if each.verdict == PUT_VERDICT]
     outcomes = [*register.outcomes, *[(each.operation, each.number) for each in receipts]]
     return sorted([outcome for outcome in outcomes if outcome[1]])
+
+
+def resolve_key(register: Register, change: RegisterChange) -> OperationId | None:
+    """Return the id under which to decide a keyed change; None if another request used its key.
+
+    An outcome lookup and its fence name only the key, so they match every request.
+    """
+    operation = change.operation
+    known = [*map(_get_operation, register.outcomes)]
+    if extract_key_hash(operation) in register.receipts:  # one search spares unpacking them
+        known += [receipt.operation for receipt in list_receipts(register.receipts)]
+    same_key = list_same_key(known, operation)
+    if not same_key or is_same_write(same_key[0], operation):
+        return operation
+    is_fenced = find_version(register, same_key[0]) == 0
+    return same_key[0] if is_fenced or change.expected == NEVER else None
 
 
 def find_version(register: Register, operation: OperationId) -> int | None:

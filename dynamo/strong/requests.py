@@ -38,7 +38,7 @@ from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
 from dynamo.protocol import V_IDEMPOTENCY_KEYS, V_STRONG_EDITS, V_STRONG_INCREMENTS, V_TOUCH_IDS
-from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed, write_identity
+from dynamo.records.idempotency import KEY_IS_USED, KEYS_NEED_UPGRADE, is_keyed, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
@@ -238,6 +238,8 @@ class RequestTracker:
         if outcome.verdict is Verdict.FORGOTTEN:
             failure = refuse_old_write("the operation is too old to deduplicate", outcome.version)
             return self.fail(request, failure, now_ms)
+        if outcome.verdict is Verdict.KEY_IS_USED:
+            return self.fail(request, KEY_IS_USED, now_ms)
         verdict, version, payload, final, expires_ms = outcome
         if type(request.edit) is Extend and verdict is not Verdict.APPLIED:
             if verdict is Verdict.CONFLICT:

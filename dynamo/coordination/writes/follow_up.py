@@ -11,7 +11,14 @@ from dynamo.messages.kv import Put
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import decode_record
-from dynamo.records.record import EMPTY_RECORD, FENCED, Record, operation_state, resolve_operation
+from dynamo.records.record import (
+    EMPTY_RECORD,
+    FENCED,
+    Record,
+    is_key_reused,
+    operation_state,
+    resolve_operation,
+)
 
 GAPS_MAX: Final = 2
 """A record with this many gaps for one actor is compacted as soon as all owners agree on it."""
@@ -50,7 +57,7 @@ def is_applied_locally(state: CoordinatorState, request: Put) -> bool:
     except CorruptData:
         return False
     prior = operation_state(record, resolve_operation(record, request.operation))
-    return prior not in (None, FENCED)
+    return prior not in (None, FENCED) and not is_key_reused(record, request.operation)
 
 
 def prepare_retry(

@@ -29,8 +29,8 @@ from dynamo.messages.registry import Message
 from dynamo.model.placements import count_owners
 from dynamo.model.types import Instant, OperationId
 from dynamo.records.codec import encode_record
-from dynamo.records.idempotency import flag_increment
-from dynamo.records.record import Record, operation_state, resolve_operation
+from dynamo.records.idempotency import KEY_IS_USED, flag_increment
+from dynamo.records.record import Record, is_key_reused, operation_state, resolve_operation
 from dynamo.records.restamping import newest_stamp, restamp
 from dynamo.ring.quorums import OwnerQuorum
 
@@ -152,6 +152,8 @@ class KeyedPuts(Exchanges):
             record, _ = read.merged(table.conflict_rule, state.window)
         except CorruptData as error:
             return Failure(Code.CORRUPT_DATA, str(error))
+        if is_key_reused(record, request.operation):
+            return KEY_IS_USED
         operation = self._choose_operation(
             get, record, resolve_operation(record, request.operation)
         )

@@ -130,7 +130,8 @@ class BatchService:
         for index, write in enumerate(writes):
             try:
                 item = (table.id, write.key, write.sort_key)
-                ids[index] = self._api.ids.identify(write.operation_id, item)
+                write_id = self._api.ids.identify(write.operation_id, item)
+                ids[index] = self._api.bind_request(write_id, *write.effect)
             except InvalidRequest as error:
                 results[index] = error
         rows = tuple(_encode_write(writes[index], write_id) for index, write_id in ids.items())

@@ -26,16 +26,19 @@ class WriteId(NamedTuple):
     operation: OperationId
     is_repeatable: bool
     """The caller chose the id, so another attempt may have succeeded at another node."""
+    has_key: bool = False
+    """The text is an idempotency key, not a packed id."""
 
     def restamp_after(self, error: DynamoError) -> WriteId | None:
         """Return the id with the stamp that `error` asks for, or None if no retry is safe."""
-        failure, has_key = to_failure(error), is_keyed(self.operation)
-        if not may_restamp(failure, is_keyed=has_key, is_repeatable=self.is_repeatable):
+        failure = to_failure(error)
+        is_derived = is_keyed(self.operation)
+        if not may_restamp(failure, is_keyed=is_derived, is_repeatable=self.is_repeatable):
             return None
         operation = restamp(self.operation, failure.required_stamp)
         if operation == self.operation:
             return None
-        if has_key:
+        if is_derived:
             return self._replace(operation=operation)
         token = decode_operation(self.text)._replace(operation=operation)
         return self._replace(text=encode_operation(*token), operation=operation)
@@ -86,7 +89,7 @@ class OperationIds:
         except KeyTooLarge:
             raise
         except InvalidRequest:
-            return WriteId(text, self._derive(text.encode()), is_repeatable=True)
+            return WriteId(text, self._derive(text.encode()), is_repeatable=True, has_key=True)
         if (token.table, token.key, token.sort_key) != item:
             raise InvalidRequest("operation_id was packed for another item; use a new id")
         return WriteId(text, token.operation, is_repeatable=True)

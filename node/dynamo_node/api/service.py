@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
+from msgpack import packb
+
 from dynamo.config import TableConfig
 from dynamo.coordination.state import DEADLINE_MS_MAX
 from dynamo.crdt.changes import increments_counter
@@ -50,7 +52,9 @@ from dynamo.operations.bulk_pacer import BulkPacer
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.session_reads import catch_up
 from dynamo.operations.table_changes import decide_table_change
+from dynamo.protocol import V_REQUEST_CHECKS
 from dynamo.records.codec import encode_context
+from dynamo.records.idempotency import bind_request
 from dynamo.records.operation_token import OperationToken, decode_operation
 from dynamo.records.record import EMPTY_CONTEXT, operation_stamp
 from dynamo.records.restamping import compute_value_stamp, raise_stamp
@@ -118,6 +122,11 @@ class ItemWrite(NamedTuple):
     """None for the table's default, 0 for no expiry."""
     retried: bool = False
     """The caller's own retry flag; only counter increments use it."""
+
+    @property
+    def effect(self) -> tuple[object, ...]:
+        """The fields in which the attempts of one write must agree."""
+        return self.payload, self.context, self.ttl_ms
 
 
 class StoredItem(NamedTuple):
@@ -272,6 +281,12 @@ class ApiService:
         return self.unwrap(response, response_type)
 
     @charged_once
+    def bind_request(self, write_id: WriteId, *fields: object) -> WriteId:
+        """Tie an idempotency key to the fields that decide what its write does."""
+        if not write_id.has_key or (self.status and self.status.protocol < V_REQUEST_CHECKS):
+            return write_id  # an older node would take a retry for another write
+        return write_id._replace(operation=bind_request(write_id.operation, packb(fields)))
+
     async def send_write(
         self,
         message: Put | StrongPut | StrongIncrement | StrongTouch,
@@ -361,7 +376,7 @@ class ApiService:
             timeout_ms = left_ms()
         reads_first = needs_read(table, write.payload, write.context)
         identify = self.ids.identify_keyed if reads_first else self.ids.identify
-        write_id = identify(write.operation_id, item)
+        write_id = self.bind_request(identify(write.operation_id, item), *write.effect)
         retried = write_id.is_repeatable
         if table.conflict_rule == "crdt" and increments_counter(write.payload or b""):
             retried = write.retried  # a coordinator rejects a flagged increment that it lacks

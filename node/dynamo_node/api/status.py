@@ -21,6 +21,10 @@ class StatusSource(Protocol):
     def epoch(self) -> int: ...
 
     @property
+    def protocol(self) -> int:
+        """The cluster's active protocol version."""
+
+    @property
     def rings(self) -> Rings: ...
 
     @property

@@ -82,6 +82,7 @@ class StrongService:
         table = self._api.find_table(write.item.table, is_repeatable=bool(write.operation_id))
         item = (table.id, write.item.key, write.item.sort_key)
         write_id = self._identify(write.operation_id, item)
+        write_id = self._api.bind_request(write_id, write.payload, write.if_version, write.ttl_ms)
         message = StrongPut(
             STRONG_PUT,
             0,
@@ -116,7 +117,7 @@ class StrongService:
         item = (table.id, name.key, name.sort_key)
         expected = ANY_VERSION if if_version is None else if_version
         message = StrongTouch(STRONG_TOUCH, 0, timeout_ms, 0, *item, expected, encode_ttl(ttl_ms))
-        return await self._send_receipted(message, operation_id)
+        return await self._send_receipted(message, operation_id, (if_version, ttl_ms))
 
     async def increment(
         self,
@@ -146,7 +147,7 @@ class StrongService:
             ttl_ms=encode_ttl(ttl_ms),
             operation=NO_OPERATION,
         )
-        response = await self._send_receipted(message, operation_id)
+        response = await self._send_receipted(message, operation_id, (*increment, ttl_ms))
         if response.verdict == Verdict.NOT_AN_INTEGER:
             raise InvalidRequest(describe_non_integer(codec))
         if response.verdict == Verdict.CONFLICT:
@@ -154,9 +155,10 @@ class StrongService:
         return response
 
     async def _send_receipted(
-        self, message: StrongIncrement | StrongTouch, operation_id: str
+        self, message: StrongIncrement | StrongTouch, operation_id: str, effect: tuple[object, ...]
     ) -> StrongResponse:
         write_id = self._identify(operation_id, (message.table, message.key, message.sort_key))
+        write_id = self._api.bind_request(write_id, *effect)
         message = message._replace(operation=write_id.operation, retried=write_id.is_repeatable)
         response, write_id = await self._api.send_write(
             message, write_id, StrongResponse, message.deadline_ms

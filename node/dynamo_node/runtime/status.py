@@ -38,6 +38,10 @@ class LocalStatus:
         return self._node.core.members()
 
     @property
+    def protocol(self) -> int:
+        return self._node.kernel.state.protocol
+
+    @property
     def retry_window(self) -> RetryWindow:
         return self._node.kernel.state.window
 

@@ -4,6 +4,7 @@ A record remembers the operation ids of its recent writes. It has pruned those u
 
     unknown id above the watermark    a new write
     known id                          a repeat; the current record is replicated again
+    another request's key             refused
     fenced id                         refused, since a lookup reported it as not applied
     unknown id up to the watermark    refused, unless it would lose by `lww` anyway
 
@@ -16,13 +17,14 @@ from dynamo.errors import Code, Failure
 from dynamo.model.hlc import stamp_ms
 from dynamo.model.types import OperationId
 from dynamo.records.codec import encode_record
-from dynamo.records.idempotency import is_keyed
+from dynamo.records.idempotency import KEY_IS_USED, is_keyed
 from dynamo.records.record import (
     FENCED,
     CausalContext,
     Record,
     highest_stamp,
     is_below_watermark,
+    is_key_reused,
     mark_retried,
     operation_stamp,
     operation_state,
@@ -39,6 +41,8 @@ def recall_attempts(write: Write, record: Record) -> tuple[Write, Record]:
     """
     operation = resolve_operation(record, write.request.operation)
     if operation != write.request.operation:
+        if is_key_reused(record, write.request.operation):
+            raise WriteRefused(KEY_IS_USED)
         write = write._replace(request=write.request._replace(operation=operation))
     if operation_state(record, operation) is None and _may_be_collected(write):
         record = record._replace(floor=max(record.floor, write.state.nothing(write.key).floor))
