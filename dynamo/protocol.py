@@ -125,6 +125,7 @@ V_HINT_HANDOVER: Final = 18  # link: a leaving member's hints may exceed the siz
 V_PUT_RECEIPTS: Final = 18  # cluster: a strong put leaves a receipt in its slot
 
 V_REQUEST_CHECKS: Final = 19  # cluster: the id of an idempotency key also identifies its request
+V_FORMER_TTLS: Final = 19  # cluster: a table remembers its earlier TTLs
 
 
 @dataclass(slots=True)

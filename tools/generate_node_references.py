@@ -67,7 +67,7 @@ def _render_configuration() -> str:
     text = ""
     for path, settings in SECTIONS.items():
         docstrings = _read_field_docstrings(settings)
-        not_settings = ("nodes", "tables") if settings is ClusterConfig else ("name",)
+        not_settings = ("nodes", "tables") if settings is ClusterConfig else ("name", "former_ttls")
         rows = [
             (f"`{field.name}`", _format_default(field.default), docstrings[field.name])
             for field in fields(settings)

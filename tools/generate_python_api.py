@@ -28,7 +28,7 @@ codec.
 # Each export of dynamo_client goes to the first section whose pattern matches its module.
 SECTIONS = {
     "Connecting": r"\.(database|lazy\.client|session|tls|access_keys)$",
-    "Tables": r"^dynamo_client\.(table|item|batch_writer|_requests\..*)$",
+    "Tables": r"^dynamo_client\.(table|item|batch_writer|_requests\..*)$|\.update_results$",
     "Strong tables": r"\.(strong|locks)$",
     "Mappings": r"\.mapping$",
     "The read cache": r"\.caching\.",

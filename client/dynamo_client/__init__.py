@@ -58,7 +58,6 @@ from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
     Closed,
-    ExpiryExtended,
     NoNodeAnswered,
     NotAnInteger,
     NotFound,
@@ -71,6 +70,7 @@ from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
 
 if TYPE_CHECKING:
+    from dynamo.model.update_results import DELETE, KEEP
     from dynamo.transactions.schema import (
         Composite,
         Field,
@@ -81,7 +81,7 @@ if TYPE_CHECKING:
         TableSpec,
         encode_number,
     )
-    from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo.transactions.values import LogPage, LogRecord, Record, Written
     from dynamo_client.batch_writer import BatchWriter, WritesFailed
     from dynamo_client.lazy.client import Client
     from dynamo_client.locks import LeaseLost, Lock, LockHeld
@@ -103,9 +103,11 @@ export_lazily(
     __name__,
     {
         "dynamo.transactions.schema": (
-            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
+            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
+            "encode_number"
         ),
-        "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo.model.update_results": "DELETE KEEP",
+        "dynamo.transactions.values": "LogPage LogRecord Record Written",
         "dynamo_client.batch_writer": "BatchWriter WritesFailed",
         "dynamo_client.lazy.client": "Client",
         "dynamo_client.locks": "LeaseLost Lock LockHeld",
@@ -126,6 +128,7 @@ export_lazily(
 )
 
 __all__ = [
+    "DELETE",
     "JSON",
     "KEEP",
     "MSGPACK",
@@ -152,7 +155,6 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
-    "ExpiryExtended",
     "Failure",
     "Field",
     "Group",

@@ -75,7 +75,3 @@ class LeaseLost(DynamoError):
     """The lease of a lock or of a group's consumer ended, so there may be another holder."""
 
     kind = "lease lost"
-
-
-class ExpiryExtended(UserWarning):
-    """An update without `ttl=` replaces an item's shorter TTL with that of its table."""

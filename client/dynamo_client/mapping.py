@@ -13,8 +13,8 @@ from typing import Any, Generic, TypeVar, overload
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
 from dynamo.messages.strong import Expire
-from dynamo.model.keep import KEEP
 from dynamo.model.keys import partition_of_key
+from dynamo.model.update_results import KEEP
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms

@@ -27,10 +27,10 @@ from dynamo.messages.strong import (
     StrongResponse,
 )
 from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node, validate_ttl
-from dynamo.model.keep import Keep
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, OperationId, TableId
+from dynamo.model.update_results import Delete, Keep, check_returned
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
@@ -472,7 +472,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         self,
         /,
         key: Key,
-        fn: Change[MaybeV, V | Keep],
+        fn: Change[MaybeV, V | Keep | Delete],
         *,
         sort_key: Key = b"",
         timeout_ms: float | None = None,
@@ -490,13 +490,13 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
 
         `key`: the partition key, as str or bytes.
         `fn`: gets the current value, and returns the new one. If it returns KEEP, nothing is
-          written and the item is returned as it was read. With asyncio it may be async.
+          written and the item is returned as it was read. DELETE deletes the item. None in place of
+          a value raises InvalidRequest. With asyncio it may be async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default, the new expiry is the later of the item's
-          current expiry and now + the table's TTL. If the item had been written with a shorter TTL
-          than the table's, the call warns with ExpiryExtended. In a table without a TTL, the item's
-          expiry is unchanged by default.
+        `ttl`: the time to live, as for `put`. By default, an item that was written with a shorter
+          TTL than the table's keeps its expiry, as does every item of a table without a TTL. Any
+          other item gets the later of its expiry and now + the table's TTL.
         """
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
@@ -1032,7 +1032,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         self,
         place: ItemLocation,
         deadline_ms: float,
-        fn: Change[MaybeV, V | Keep],
+        fn: Change[MaybeV, V | Keep | Delete],
         ttl: Ttl,
         lock: KeyLock,
         contender: Contender,
@@ -1049,20 +1049,26 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
             value = fn(item.get())
             if inspect.isawaitable(value):
                 value = await value
-            if isinstance(value, Keep):
+            check_returned(value, had_value=item.get() is not None)
+            is_delete = isinstance(value, Delete)
+            if isinstance(value, Keep) or (is_delete and not item):
                 if last_write is None:
                     return item
                 # No write will confirm the previous result, so it needs a read.
                 stored, last_write = await read(), None
                 continue
-            payload, last_write = encode_value(codec, value), None
-            chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
+            payload = chosen = last_write = None
+            if not is_delete:
+                payload = encode_value(codec, value)
+                chosen = await self._renew_ttl(place, item, deadline_ms) if ttl is None else ttl
             left_ms = self._operations.left_ms(deadline_ms)
             try:
                 written = await self._write(place, deadline_ms, payload, item.version, chosen)
             except Conflict:
                 pass
             else:
+                if payload is None:
+                    return StrongItem(None, NO_VALUE)
                 took_ms = left_ms - self._operations.left_ms(deadline_ms)
                 lock.record_write(payload, written.version, took_ms, written.expires_ms)
                 return StrongItem(value, written.version, parse_reported_ms(written.expires_ms))
@@ -1188,13 +1194,19 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         renewal = TtlRenewal(router, self._id)
         if renewal.would_shorten(expiry_ms):
             return _KEEP_IF_SUPPORTED
-        if renewal.may_be_short(expiry_ms):
-            key = item_key(place.partition, place.table.id, place.key, place.sort_key)
-            # A silent owner must leave time for the write.
-            until_ms = router.calls.now_ms() + self._operations.left_ms(deadline_ms) / 8
-            stamp = await read_register_stamp(router, place.table, key, item.version, until_ms)
-            renewal.warn_if_short(expiry_ms, stamp)
-        return None
+        if not renewal.may_be_own(expiry_ms):
+            return None
+        key = item_key(place.partition, place.table.id, place.key, place.sort_key)
+        left_ms = self._operations.left_ms(deadline_ms)
+        stamp = await read_register_stamp(router, place.table, key, item.version, left_ms)
+        if stamp is None:  # the item has changed, so the write will meet a conflict
+            return _KEEP_IF_SUPPORTED
+        if not stamp:
+            raise InvalidRequest(
+                f"this item of {self.name} may have a TTL of its own, because no put wrote it; "
+                f'pass ttl="keep", or ttl="{place.table.ttl}" to renew it'
+            )
+        return _KEEP_IF_SUPPORTED if renewal.is_own(expiry_ms, stamp) else None
 
     def _may_keep_expiry(self, place: ItemLocation) -> bool:
         """Return False if an owner is known to refuse it, which saves the refused request."""

@@ -21,11 +21,11 @@ from dynamo.errors import (
 )
 from dynamo.messages.query import QueryResponse
 from dynamo.messages.ttl import NOT_REPORTED
-from dynamo.model.keep import Keep
 from dynamo.model.pr import PR_AS_R, TABLE_PR, parse_pr, require_nonzero
 from dynamo.model.ranges import KeyRange
 from dynamo.model.system_tables import describe_direct_write
 from dynamo.model.types import TableId
+from dynamo.model.update_results import Delete, Keep, check_returned
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.retries import late_after
 from dynamo.records.codec import covers_values, parse_context
@@ -365,7 +365,7 @@ class Table(Memoizing, Generic[V, Current]):
         self,
         /,
         key: Key,
-        fn: Callable[[Current], V | Keep | Awaitable[V | Keep]],
+        fn: Callable[[Current], V | Keep | Delete | Awaitable[V | Keep | Delete]],
         *,
         sort_key: Key = b"",
         r: int | None = None,
@@ -388,18 +388,18 @@ class Table(Memoizing, Generic[V, Current]):
         `key`: the partition key, as str or bytes.
         `fn`: gets the list of siblings, which is empty for a missing item, and returns the new
           value. If the table has a merge function, it gets one value or None instead. If it returns
-          KEEP, nothing is written and the item is returned as it was read. With asyncio it may be
-          async.
+          KEEP, nothing is written and the item is returned as it was read. DELETE deletes the
+          siblings that it got. None in place of a value raises InvalidRequest. With asyncio it may
+          be async.
         `sort_key`: selects one of the items that share the key; empty by default.
         `r`: how many replicas must answer; by default the table's R.
         `pr`: how many of the R answers must come from owners; by default the table's PR, or R if
           you pass `r`.
         `w`: how many replicas must store the write; by default the table's W.
         `timeout_ms`: the time limit, including retries; by default the connection's.
-        `ttl`: the time to live, as for `put`. By default, the new expiry is the later of the item's
-          current expiry and now + the table's TTL. If the item had been written with a shorter TTL
-          than the table's, the call warns with ExpiryExtended. In a table without a TTL, the item's
-          expiry is unchanged by default.
+        `ttl`: the time to live, as for `put`. By default, an item that was written with a shorter
+          TTL than the table's keeps its expiry, as does every item of a table without a TTL. Any
+          other item gets the later of its expiry and now + the table's TTL.
         """
         if unsupported:
             refuse_options(self.name, EVENTUAL, unsupported)
@@ -941,6 +941,7 @@ class Table(Memoizing, Generic[V, Current]):
         found = await operations.get(reads, key, sort_key, r, time_limit)
         found.values = decode_values(codec, found.values)
         is_found = found.found  # `fn` may empty the list
+        had_value = any(each is not None for each in found.values)
         if ttl == KEEP or (ttl is None and found._expiry_ms != NEVER and not self._has_ttl()):
             kept = await self._find_kept_expiry(found, key, sort_key, r, time_limit, ttl)
             handle = handle._replace(ttl=kept)
@@ -952,12 +953,23 @@ class Table(Memoizing, Generic[V, Current]):
             value = await value
         if type(value) is Keep:
             return found
+        check_returned(value, had_value=had_value)
         context, renewal = found.context, self._renewal
+        if type(value) is Delete:
+            if is_found or self._needs_delete(found):
+                handle = handle._replace(ttl=None)
+                context = await operations.put(
+                    handle, key, sort_key, REMOVED, context, w, time_limit
+                )
+            found.values, found._context = [], context
+            return found
         if ttl is None and is_found and renewal is not None and self._has_ttl():
-            if renewal.would_shorten(found._expiry_ms):
-                handle = handle._replace(ttl=ExpiresAt(found._expiry_ms))
-            elif renewal.may_be_short(found._expiry_ms):
-                renewal.warn_if_short(found._expiry_ms, parse_context(context).stamp)
+            old_ms = found._expiry_ms
+            is_own = renewal.may_be_own(old_ms) and renewal.is_own(
+                old_ms, parse_context(context).stamp
+            )
+            if is_own or renewal.would_shorten(old_ms):
+                handle = handle._replace(ttl=ExpiresAt(old_ms))
         is_partial = found.partial
         del found  # or the garbage collector scans the old values of every update in flight
         context = await operations.put(handle, key, sort_key, value, context, w, time_limit)

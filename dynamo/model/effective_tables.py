@@ -27,7 +27,7 @@ from dynamo.model.placements import (
     restrict,
     unite,
 )
-from dynamo.model.table_config import TableConfig
+from dynamo.model.table_config import SETTING_NAMES, TableConfig
 
 NO_SLOT = -1
 _INTERNED_MAX = 2048
@@ -133,7 +133,7 @@ def get_settings(table: TableConfig) -> dict[str, Any]:
 
 def get_effective_settings(table: TableConfig) -> dict[str, Any]:
     """Return the settings that a user sees, and that create a table like this one."""
-    return get_settings(table) | {"pr": table.effective_pr}
+    return {name: getattr(table, name) for name in SETTING_NAMES} | {"pr": table.effective_pr}
 
 
 def get_target(table: TableConfig) -> tuple[tuple[str, int], ...]:

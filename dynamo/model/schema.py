@@ -39,8 +39,15 @@ from dynamo.model.pr import check_given_pr
 from dynamo.model.restores import NO_RESTORES, Restores
 from dynamo.model.rewinds import NO_REWINDS, Rewinds
 from dynamo.model.system_tables import ITEMS_PREFIX, map_visible_names, shorten_name
-from dynamo.model.table_config import TABLES_MAX, TableConfig, format_regions, parse_regions
+from dynamo.model.table_config import (
+    SETTING_NAMES,
+    TABLES_MAX,
+    TableConfig,
+    format_regions,
+    parse_regions,
+)
 from dynamo.model.types import TableId
+from dynamo.util.durations import TTL_MS_MAX
 from dynamo.util.packed_arrays import join_array, split_array
 from dynamo.util.tuples import list_appended
 
@@ -238,6 +245,18 @@ class Schema(NamedTuple):
             shadowed=tuple(each for each in self.shadowed if each != dropped_id),
             rewinds=self.rewinds.without(dropped_id),
         )
+
+    def with_former_ttl(self, old: TableConfig, wall_ms: int) -> Schema:
+        """Return the schema that remembers the TTL of a table's old definition, if it differs.
+
+        Every expiry in a table without a TTL is an item's own, so that counts as the longest TTL.
+        """
+        new = self.table(old.name)
+        if new.ttl_ms == old.ttl_ms:
+            return self
+        former = (*old.former_ttls, (wall_ms, old.ttl_ms or TTL_MS_MAX))
+        new = replace(new, former_ttls=former)
+        return self._replace(tables=tuple(new if t.id == new.id else t for t in self.tables))
 
     def with_shadowed(self, dropped: str) -> Schema:
         """Return the schema that marks the transactional table with a dropped table's name."""
@@ -459,9 +478,10 @@ def _check_move(before: TableConfig, after: TableConfig) -> None:
 def _build_table(settings: dict[str, Any], holders: int, limits: Limits) -> TableConfig:
     """Validate the settings and build the table. Raises InvalidRequest."""
     known = [field.name for field in fields(TableConfig)]
+    choices = ", ".join(SETTING_NAMES)
     for name in settings:
         if name not in known:
-            raise InvalidRequest(f"unknown table option {name}; use one of {', '.join(known)}")
+            raise InvalidRequest(f"unknown table option {name}; use one of {choices}")
     try:
         table = TableConfig(**settings)
         for name in ("value_bytes_max", "siblings_max"):

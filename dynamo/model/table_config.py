@@ -35,6 +35,9 @@ TABLES_MAX = 1024
 """Tables per cluster. Raising it: each epoch and discovery response grows by about 150 bytes per
 table."""
 
+FORMER_TTLS_MAX = 8
+"""Changes of a table's TTL that are remembered. Older items are compared with the oldest."""
+
 N_LIMIT = 32
 """The most replicas in one region: more only make every write slower."""
 
@@ -47,6 +50,7 @@ _OMITTED_DEFAULTS: dict[str, object] = {
     "target": (),
     "codec": None,
     "pr": None,
+    "former_ttls": (),
 }
 """Omitting them keeps an epoch's bytes equal to those of protocol 9."""
 
@@ -99,6 +103,9 @@ class TableConfig:
     0, an item without a reachable owner may read as missing. A new table gets 1, and one that is
     older than this setting needs all R until it is altered. A table keeps its setting while a lower
     R or `sloppy=false` overrides it."""
+    former_ttls: tuple[tuple[int, int], ...] = ()
+    """Not a setting: the cluster time in ms of each recent change of `ttl`, and the TTL in ms until
+    then. It tells the items that have an earlier TTL of the table from those with their own."""
 
     def __hash__(self) -> int:
         """Each epoch hashes all tables several times, so this avoids the other fields."""
@@ -107,6 +114,9 @@ class TableConfig:
     def __post_init__(self) -> None:
         if self.regions != ():
             self._apply_regions()
+        if self.former_ttls != ():
+            changes = tuple((int(until_ms), int(ttl_ms)) for until_ms, ttl_ms in self.former_ttls)
+            object.__setattr__(self, "former_ttls", changes[-FORMER_TTLS_MAX:])
         self.validate()
         if self.is_strong:
             for letter in "rw":
@@ -266,6 +276,10 @@ class TableConfig:
         """`wire_fields` in msgpack."""
         packed: bytes = msgpack.packb(self.wire_fields)
         return packed
+
+
+SETTING_NAMES = tuple(field.name for field in fields(TableConfig) if field.name != "former_ttls")
+"""The fields that users see and set."""
 
 
 def parse_regions(path: str, value: object) -> tuple[tuple[str, int], ...]:

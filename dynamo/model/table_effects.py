@@ -43,7 +43,7 @@ def has_taken_effect(
     if action == "alter" and table.is_settling:  # it shows a mix of old and new settings
         return "already has these settings" in refusal
     actual = {**get_settings(table), "quorum": "global" if table.is_global else "local"}
-    wanted = dict(options)
+    wanted = {name: value for name, value in options.items() if name != "former_ttls"}
     if action == "create":
         wanted.setdefault("conflict_rule", TableConfig.conflict_rule)
     if regions := wanted.pop("regions", None):

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Concatenate
 
-from dynamo.errors import AccessDenied, OutcomeUnknown, Unavailable, UnknownTable
+from dynamo.errors import AccessDenied, InvalidRequest, OutcomeUnknown, Unavailable, UnknownTable
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.toolkit.process import offload
@@ -109,6 +109,7 @@ class EngineTables:
             stored = await engine.store.read(slot, deadline_ms)
             engine.registers.remember(slot, stored)
             if stored.payload is None:
+                table.check_missing(key, sort_key)
                 return None
             envelope = decode_envelope(stored.payload)
             image = envelope.image
@@ -119,6 +120,8 @@ class EngineTables:
             catalog.forget(ref.name)
             table = await catalog.open(ref, deadline_ms)
             image = await engine.items.get(table.locate(key, sort_key), deadline_ms)
+        if image is None:
+            table.check_missing(key, sort_key)
         value = decode_image(image) if is_small(image) else await load_image(image)
         if table.expiry and is_hidden(ref, table, value, engine.store.wall_ms()):
             return None
@@ -151,6 +154,11 @@ class EngineTables:
                 images[at] = None
             elif (envelope := decode_envelope(stored.payload)).is_settled(generation):
                 images[at] = envelope.image
+        for at in [at for at, image in images.items() if image is None]:
+            try:
+                table.check_missing(*keys[at])
+            except InvalidRequest:
+                del images[at]  # its `get` reports that
         values = await offload.compute(decode_images, [*images.values()])
         if table.expiry:
             now_ms = self.engine.store.wall_ms()

@@ -5,13 +5,13 @@ from typing import Any, Generic, NamedTuple, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, Failure, OutcomeUnknown
-from dynamo.model.keep import KEEP as KEEP
-from dynamo.model.keep import Keep
+from dynamo.model.update_results import KEEP as KEEP
+from dynamo.model.update_results import Delete, Keep
 from dynamo.transactions.storage.envelope import decode_image
 from dynamo.util.tuples import new_tuple
 
-Updated: TypeAlias = V | Keep | None
-"""The result of an update function."""
+Updated: TypeAlias = V | Keep | Delete | None
+"""The result of a caller's update function. None leaves a missing item missing."""
 
 Update = Callable[[Any], Any]
 """Maps a value (None if missing) to a new value, None to delete, or KEEP. It may run many times."""

@@ -556,9 +556,9 @@ class PutRequest(_message.Message):
     """
     operation_id: _builtins.str
     """An idempotency key: any string of up to 1,024 bytes, such as a UUID. Requests for one item with
-    the same key are one write, whichever nodes receive them; give them the same fields. An item
-    remembers its last 256 keys for an hour (docs/guide/retries.md). If empty, the node generates
-    an id, and a retry is a new write.
+    the same key are one write, whichever nodes receive them. One with another value, context or
+    TTL is refused with INVALID_ARGUMENT. An item remembers its last 256 keys for an hour
+    (docs/guide/retries.md). If empty, the node generates an id, and a retry is a new write.
 
     A packed id also names its item and time. It is the unpadded URL-safe base64 of these fields
     (big-endian, sizes in bytes): the byte 1, table id (4), key length (2), key, sort key length

@@ -12,10 +12,18 @@ from describe_protos import describe_protos, load_protos
 from describe_python import describe_names, describe_signature
 from interface_facts import assert_compatible, find_breaks
 
+WITHDRAWN = {"ExpiryExtended"}
+"""The names that the changelog withdraws, each with its upgrade step."""
+
+
+def is_kept(name: str) -> bool:
+    return name.partition(":")[2].partition(".")[0] not in WITHDRAWN
+
 
 def test_python_names_and_signatures(release: Path) -> None:
-    names = (release / "names.txt").read_text().split()
+    names = [each for each in (release / "names.txt").read_text().split() if is_kept(each)]
     released = json.loads((release / "python.json").read_text())
+    released = {name: facts for name, facts in released.items() if is_kept(name)}
     for name, facts in released.items():
         # These methods forwarded **options, so they accepted exactly the asyncio method's keywords.
         if name.startswith("dynamo_client.sync:StrongTable.") and "variadic keyword" in facts:

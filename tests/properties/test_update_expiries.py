@@ -1,9 +1,10 @@
-"""An update that names no TTL never shortens an item's life, and never extends it silently."""
+"""An update that names no TTL never shortens an item's life, and extends only the table's TTL."""
 
 import asyncio
-import warnings
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -11,7 +12,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dynamo_client import ExpiryExtended, connect, sync
+from dynamo_client import connect, sync, sync_backups
+from dynamo_client._cluster.clock import FUTURE_MS
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_node import ThreadedCluster
 
@@ -44,39 +46,69 @@ def test_the_later_expiry_applies(db: sync.Database, way: str, ttl: Any) -> None
     table: Any = db.table(way) if way in ("siblings", "lww") else db.strong("strong")
     table.put(key := uuid4().hex, 0, ttl=ttl)
     before = table.expires_at(key)
-    with warnings.catch_warnings(record=True, action="always", category=ExpiryExtended) as warned:
-        for _ in range(2):
-            if way == "compare_and_set":
-                table.compare_and_set(key, 0, 0)
-            else:
-                table.update(key, lambda old: old.pop() if isinstance(old, list) else old)
-    is_short = isinstance(ttl, timedelta) and ttl < TABLE_TTL
-    assert len(warned) == is_short
-    if is_short or ttl is None:
+    for _ in range(2):
+        if way == "compare_and_set":
+            table.compare_and_set(key, 0, 0)
+        else:
+            table.update(key, lambda old: old.pop() if isinstance(old, list) else old)
+    if ttl is None:
         assert abs(table.expires_at(key) - datetime.now(UTC) - TABLE_TTL) < timedelta(minutes=2)
     else:
         assert table.expires_at(key) == before
 
 
-@pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_the_warning_as_an_error_prevents_the_write(db: sync.Database, rule: str) -> None:
-    table: Any = db.strong(rule) if rule == "strong" else db.table(rule)
-    table.put("code", 0, ttl="5m")
-    with warnings.catch_warnings(action="error"), pytest.raises(ExpiryExtended):
-        table.update("code", lambda _: 1)
-    assert table.get("code").value == 0
+def open_table(db: sync.Database, name: str, rule: str) -> Any:
+    return db.strong(name) if rule == "strong" else db.table(name)
 
 
-@pytest.mark.parametrize("rule", ["lww", "strong"])
-def test_an_aged_item_starts_the_ttl_again_without_a_warning(
+@pytest.mark.parametrize("rule", ["siblings", "lww", "strong"])
+def test_an_aged_item_starts_the_ttl_again(
     db: sync.Database, rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    table: Any = db.strong(rule) if rule == "strong" else db.table(rule)
+    table = open_table(db, rule, rule)
     table.put("aged", 0)
+    before = table.expires_at("aged")
     later_ms = db.time_ms() + 11 * 3_600_000
     monkeypatch.setattr(TtlRenewal, "_read_time_ms", lambda _: later_ms)
-    with warnings.catch_warnings(action="error"):
-        assert table.update("aged", lambda _: 1).value == 1
+    wait_for_time(db, db.time_ms() + 5)
+    table.update("aged", lambda _: 1)
+    assert table.expires_at("aged") > before
+
+
+def wait_for_time(db: sync.Database, time_ms: int) -> None:
+    while db.time_ms() < time_ms:
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("rule", ["siblings", "lww", "strong"])
+def test_an_earlier_ttl_of_the_table_is_not_an_items_own(
+    db: sync.Database, rule: str, tmp_path: Path
+) -> None:
+    name = f"raised-{rule}"
+    db.create_table(name, conflict_rule=rule, ttl="1h")
+    table = open_table(db, name, rule)
+    table.put("cart", 0)
+    table.put("early code", 0, ttl="5m")
+    db.alter_table(name, ttl="30d")
+    wait_for_time(db, db.time_ms() + 2 * FUTURE_MS)
+    table.put("late code", 0, ttl="1h")
+    sync_backups.snapshot(db, tmp_path / "snapshot")
+    with ThreadedCluster(1) as cluster, sync.connect(cluster.seeds, timeout_ms=20_000) as restored:
+        sync_backups.restore(restored, tmp_path / "snapshot")
+        for each in (table, open_table(restored, name, rule)):
+            lives = {}
+            for key in ("cart", "early code", "late code"):
+                each.update(key, lambda _: 1)
+                lives[key] = round((each.expires_at(key) - datetime.now(UTC)) / timedelta(hours=1))
+            assert lives == {"cart": 720, "early code": 0, "late code": 1}
+
+
+def test_an_update_does_not_guess_whose_ttl_a_counter_has(db: sync.Database) -> None:
+    table = db.strong("strong")
+    table.increment("attempts", ttl="5m")
+    with pytest.raises(sync.InvalidRequest, match='ttl="keep"'):
+        table.update("attempts", lambda count: count + 1)
+    assert table.get("attempts").value == 1
 
 
 async def test_queued_updates_keep_an_item_permanent(seeds: str) -> None:

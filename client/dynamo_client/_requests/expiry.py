@@ -16,7 +16,7 @@ from dynamo.protocol import V_REGISTER_QUERIES
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import decode_register, list_puts
+from dynamo.strong.register import EMPTY, decode_register, list_puts
 from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -55,16 +55,28 @@ async def read_register_expiry(
 
 
 async def read_register_stamp(
-    router: Router, table: TableConfig, key: ItemKey, version: int, deadline_ms: float
-) -> int:
-    """Ask one owner for the stamp of the write that made this version; 0 if it cannot tell."""
-    owners = router.coordinators(table, partition_of_key(key))
-    peer = pick_available(owners, (), router.calls.now_ms(), to_write=True)
-    with suppress(DynamoError):
-        if peer is not None and (state := await _read_state(router, peer, key, deadline_ms)):
-            puts = list_puts(decode_register(state.value or b""))
-            return next((operation_stamp(id) for id, made in puts if made == version), 0)
-    return 0
+    router: Router, table: TableConfig, key: ItemKey, version: int, left_ms: float
+) -> int | None:
+    """Return the stamp of the last put up to this version, or 0 if there is none.
+
+    Return None if the item has a later version. Raises Unavailable.
+    """
+    owners = [*router.coordinators(table, partition_of_key(key))]
+    step_ms = left_ms / (2 * len(owners) or 1)  # silent owners must leave time for the write
+    while owners:
+        now_ms = router.calls.now_ms()
+        peer = pick_available(owners, (), now_ms, to_write=True) or owners[0]
+        owners.remove(peer)
+        with suppress(DynamoError):
+            state = await _read_state(router, peer, key, now_ms + step_ms)
+            register = decode_register(state.value or b"") if state else EMPTY
+            known = max(register.changes, router.view.rewinds.find_floor(key))
+            if known > version:
+                return None
+            if known == version and register.payload is not None:
+                puts = [(made, operation_stamp(id)) for id, made in list_puts(register)]
+                return max(puts, default=(0, 0))[1]
+    raise build_unread_error()
 
 
 async def _read_state(

@@ -3,7 +3,7 @@
 from dynamo.codecs.values import Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode
 from dynamo.messages.strong import Increment
-from dynamo.model.keep import KEEP, Keep
+from dynamo.model.update_results import KEEP, Keep
 from dynamo.strong.increments import compute_sum
 from dynamo.strong.integers import is_int64, read_integer, write_integer
 from dynamo.strong.register import Verdict

@@ -35,7 +35,7 @@ from dynamo.errors import (
     reraise_interrupt,
 )
 from dynamo.messages.strong import Expire
-from dynamo.model.keep import KEEP
+from dynamo.model.update_results import KEEP
 from dynamo.operations.overload import is_disk_full
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import decode_value

@@ -73,7 +73,6 @@ from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
     Closed,
-    ExpiryExtended,
     NoNodeAnswered,
     NotAnInteger,
     NotFound,
@@ -89,6 +88,7 @@ from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
 
 if TYPE_CHECKING:
+    from dynamo.model.update_results import DELETE, KEEP
     from dynamo.transactions.schema import (
         Composite,
         Field,
@@ -99,7 +99,7 @@ if TYPE_CHECKING:
         TableSpec,
         encode_number,
     )
-    from dynamo.transactions.values import KEEP, LogPage, LogRecord, Record, Written
+    from dynamo.transactions.values import LogPage, LogRecord, Record, Written
     from dynamo_client.batch_writer import WritesFailed
     from dynamo_client.locks import LeaseLost, LockHeld
     from dynamo_client.streams.changes import Change
@@ -120,9 +120,11 @@ export_lazily(
     __name__,
     {
         "dynamo.transactions.schema": (
-            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number"
+            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
+            "encode_number"
         ),
-        "dynamo.transactions.values": "KEEP LogPage LogRecord Record Written",
+        "dynamo.model.update_results": "DELETE KEEP",
+        "dynamo.transactions.values": "LogPage LogRecord Record Written",
         "dynamo_client.batch_writer": "WritesFailed",
         "dynamo_client.locks": "LeaseLost LockHeld",
         "dynamo_client.streams.changes": "Change",
@@ -142,6 +144,7 @@ export_lazily(
 )
 
 __all__ = [
+    "DELETE",
     "JSON",
     "KEEP",
     "MSGPACK",
@@ -168,7 +171,6 @@ __all__ = [
     "DynamoError",
     "Entries",
     "Entry",
-    "ExpiryExtended",
     "Failure",
     "Field",
     "Group",

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, Never, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError
-from dynamo.model.keep import Keep
+from dynamo.model.update_results import Keep
 from dynamo_client import table as asynchronous_table
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.write import Write, WriteTuple

@@ -317,8 +317,9 @@ class TransactionalTable(Generic[V, MaybeV]):
         update cost further reads, and is called again if the item changes while it is awaited.
 
         `key`: the partition key, as str or bytes.
-        `fn`: gets the current value, and returns the new one, None to delete the item, or KEEP to
-          write nothing. To abort the update, it may raise an exception.
+        `fn`: gets the current value, and returns the new one, DELETE to delete the item, or KEEP to
+          write nothing. To abort the update, it may raise an exception. If it returns None for an
+          existing item, the call raises InvalidRequest.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is
           longer.

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from dynamo.codecs.values import JSON, MSGPACK, Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode, CannotEncode
+from dynamo.model.update_results import DELETE, check_returned
 from dynamo.transactions.values import KEEP, Written
 from dynamo_client._requests.codec_checks import (
     begin_update,
@@ -65,14 +66,19 @@ class UpdateConversion:
     """Converts the argument of an update function and then its result, any number of times."""
 
     def __init__(self, codec: Codec) -> None:
-        self._codec, self._attempt = codec, IDENTITY
+        self._codec = codec
+        self._attempt = IDENTITY
+        self._had_value = False
 
     def load(self, stored: Any) -> Any:
-        self._attempt = Conversion(begin_update(self._codec))
+        self._had_value = stored is not None
+        if self._codec is not MSGPACK:
+            self._attempt = Conversion(begin_update(self._codec))
         return self._attempt.load(stored)
 
     def store(self, value: Any) -> Any:
-        return self._attempt.store(value)
+        check_returned(value, had_value=self._had_value)
+        return None if value is DELETE else self._attempt.store(value)
 
 
 class _TypedRead(NamedTuple):

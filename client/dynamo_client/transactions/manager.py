@@ -53,6 +53,7 @@ from dynamo_client.transactions.direct_grants import (
     list_direct_grants,
     plan_conversion,
 )
+from dynamo_client.transactions.fingerprints import compute_fingerprint
 from dynamo_client.transactions.optimistic import Action, AnyTable, Transaction, require_table
 from dynamo_client.transactions.remote import TABLE_CHANGE_MS, RemoteTables, Transport
 from dynamo_client.transactions.table import TransactionalTable
@@ -349,8 +350,9 @@ class Transactions:
         `token`: an idempotency key. For ten minutes after a commit, a call with the same token
           changes nothing and returns None. If a call raises OutcomeUnknown, you can therefore
           safely call again with the same token. An empty token is no token.
-        `fingerprint`: bytes that identify the request's content. Reusing a token with another
-          fingerprint raises TokenMismatch.
+        `fingerprint`: bytes that identify the request. Reusing a token with another fingerprint
+          raises TokenMismatch. By default it covers the items, the functions' code, and the plain
+          data that they use. A function that uses any other object needs one.
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is
           longer.
         """
@@ -361,6 +363,8 @@ class Transactions:
             raise InvalidRequest("token must be a str or None, and fingerprint must be bytes")
         items = [(each.table, each.key, each.sort_key) for each in actions]
         (opened, targets), deadline_ms = self._parse_items(items), self._start(timeout_ms)
+        if token and not fingerprint:
+            fingerprint = compute_fingerprint(targets, [each.fn for each in actions])
         updates = [table._defer(each.fn) for table, each in zip(opened, actions, strict=True)]
         request, tables = CommitRequest(targets, updates), None
         for table in {each.name: each for each in opened if each._conversion.hides_fields}.values():

@@ -7,6 +7,7 @@ from typing import Any, Generic, NamedTuple, Self, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
+from dynamo.model.update_results import DELETE
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
 from dynamo.transactions.schema import TableInfo
 from dynamo.transactions.storage.layout import parse_keys
@@ -162,7 +163,10 @@ class Transaction:
     def _update(self, name: _Name, current: Any) -> Any:
         if name in self._read and _encode(current) != self._read[name]:
             raise TransactionConflict()
-        return decode_value(MSGPACK, self._written[name]) if name in self._written else KEEP
+        if name not in self._written:
+            return KEEP
+        value = decode_value(MSGPACK, self._written[name])
+        return DELETE if value is None else value
 
     def _add(self, table: TransactionalTable, key: Key, sort_key: Key) -> _Name:
         name = (table.name, *parse_keys(key, sort_key))

@@ -64,7 +64,7 @@ CONCURRENT_WRITES = 64
 node's `OPEN_REQUESTS_MAX` to the user's other calls."""
 
 _DIRECT_UPDATES = Replace, Computed
-"""Update functions that are certainly not async."""
+"""Update functions of stored values, which are not async and return None to delete."""
 
 
 @explain_missing_calls(TRANSACTIONAL)
@@ -423,17 +423,16 @@ class TransactionalTable(Generic[V, MaybeV]):
         update cost further reads, and is called again if the item changes while it is awaited.
 
         `key`: the partition key, as str or bytes.
-        `fn`: gets the current value, and returns the new one, None to delete the item, or KEEP to
-          write nothing. To abort the update, it may raise an exception.
+        `fn`: gets the current value, and returns the new one, DELETE to delete the item, or KEEP to
+          write nothing. To abort the update, it may raise an exception. If it returns None for an
+          existing item, the call raises InvalidRequest.
         `sort_key`: selects one of the items that share the key; empty by default.
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is
           longer.
         """
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
-        is_direct = isinstance(fn, _DIRECT_UPDATES) and self._conversion.is_identity
-        update = fn if is_direct else self._defer(fn)
-        return await self._write(key, sort_key, update, self._start(timeout_ms))
+        return await self._write(key, sort_key, self._defer(fn), self._start(timeout_ms))
 
     def query(
         self,
@@ -708,8 +707,8 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     def _defer(self, fn: Update) -> Update:
         """Turn a caller's function into one of stored values."""
-        if self._conversion.is_identity:
-            return Deferred(fn)
+        if isinstance(fn, _DIRECT_UPDATES) and self._conversion.is_identity:
+            return fn
         conversion = UpdateConversion(self.codec)
         return Deferred(fn, load=conversion.load, store=conversion.store)
 

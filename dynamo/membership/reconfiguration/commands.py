@@ -149,7 +149,9 @@ def _plan_schema(
     if topology.schema.version == 1:  # clients may remember the ids of a lost cluster
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if isinstance(command, TableCommand):
-        planned = plan_table_command(command, topology, limits, protocol, context.me.node)
+        planned = plan_table_command(
+            command, topology, limits, protocol, context.me.node, context.wall_ms
+        )
         # This comes after planning, so that a late repeat learns that its settings are in force.
         _check_epoch(epoch, topology)
         if postponed := _check_majority(context):

@@ -31,7 +31,7 @@ from dynamo.membership.reconfiguration.system_replication import (
     raise_sizes,
 )
 from dynamo.membership.topology import Topology, as_revision, with_schema
-from dynamo.messages.admin.commands import CreateTable, DropTable, TableCommand
+from dynamo.messages.admin.commands import AlterTable, CreateTable, DropTable, TableCommand
 from dynamo.model.placements import count_in, count_owners
 from dynamo.model.pr import DEFAULT_PR
 from dynamo.model.schema import Options, Schema, require_given_pr
@@ -42,6 +42,7 @@ from dynamo.protocol import (
     V_COMPRESSION,
     V_CONTINUATIONS,
     V_DROP_IN_CHANGE,
+    V_FORMER_TTLS,
     V_PARTIAL_READS,
     V_RESIZE,
     V_REVISIONS,
@@ -59,6 +60,7 @@ def plan_table_command(
     limits: Limits,
     protocol: int = PROTOCOL_MAX,
     receiver: NodeId | None = None,
+    wall_ms: int = 0,
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later.
 
@@ -88,6 +90,8 @@ def plan_table_command(
             raise InvalidRequest("pr needs protocol 18; run `dynamo upgrade finalize` first")
     elif isinstance(command, CreateTable):
         options.setdefault("pr", DEFAULT_PR)
+    if protocol < V_FORMER_TTLS:
+        options.pop("former_ttls", None)  # a restore brings them
     if topology.ring.regions:
         schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
     elif protocol >= V_RESIZE:
@@ -100,6 +104,8 @@ def plan_table_command(
             )
     if isinstance(command, CreateTable):
         require_given_pr(schema.table(name), command.options)
+    if isinstance(command, AlterTable) and "ttl" in options and protocol >= V_FORMER_TTLS:
+        schema = schema.with_former_ttl(topology.schema.table(name), wall_ms)
     if isinstance(command, DropTable) and protocol >= V_SHADOWED_TABLES:
         schema = schema.with_shadowed(name)
     if topology.is_changing_ring and isinstance(command, CreateTable):

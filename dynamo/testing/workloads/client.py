@@ -40,7 +40,7 @@ from dynamo.model.placements import list_counts
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, NodeId, OperationId, TableId
 from dynamo.records.codec import encode_context, live_payloads
-from dynamo.records.idempotency import is_keyed, keyed_operation
+from dynamo.records.idempotency import bind_request, is_keyed, keyed_operation
 from dynamo.records.record import RetryWindow, operation_id, reader_context
 from dynamo.ring.joint import Rings
 from dynamo.testing.checkers.guarantees import check_read
@@ -127,7 +127,7 @@ class Client:
         # A hint may keep an unmarked increment for longer than a record remembers its id.
         needs_key = history.sloppy and history.rule == "crdt"
         if is_duplicated and (needs_key or self.rng.random() < 0.5):
-            operation = keyed_operation(stamp, operation)
+            operation = bind_request(keyed_operation(stamp, operation), payload or b"")
         write = history.invoke(operation, payload, context, self.world.now)
         self.world.note(self.name, "begins", write, "replacing", bin(context.seen))
         self._attempt(write, context, then, "")

@@ -26,6 +26,7 @@ from dynamo.config import (
 from dynamo.limits import check_choice
 from dynamo.model.ignored_settings import IgnoredSetting, describe_ignored
 from dynamo.model.pr import check_given_pr
+from dynamo.model.table_config import SETTING_NAMES
 from dynamo.model.types import NodeId
 from dynamo.toolkit.cluster_file.yaml_tree import ConfigFileError, read_tree
 from dynamo.toolkit.inputs.errors import InputError
@@ -34,7 +35,7 @@ from dynamo.toolkit.inputs.text import read_text
 Section = dict[str, Any]
 
 _NODE_KEYS = [field.name for field in fields(NodeConfig) if field.name != "name"]
-_TABLE_KEYS = [field.name for field in fields(TableConfig) if field.name != "name"]
+_TABLE_KEYS = [name for name in SETTING_NAMES if name != "name"]
 
 
 def load(file: Path) -> ClusterConfig:

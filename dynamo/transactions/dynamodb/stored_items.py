@@ -5,6 +5,7 @@ not, so a stored item may be malformed, or pose as an item with another key.
 """
 
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -28,6 +29,9 @@ StoredKey = tuple[bytes, bytes]
 
 _QUICK_BYTES = 16 << 10
 """An item that is checked in a few milliseconds, however many elements it has."""
+
+_FIRST_TEXT = b"\x05"
+"""Encoded numbers, and the bounds of their ranges, are below this."""
 
 
 class Checked(NamedTuple):
@@ -126,6 +130,30 @@ class ItemCheck:
         with suppress(MalformedItem):
             return None if value is None else self.load(value, key)[0]
         return None
+
+    def check_missing(self, key: bytes, sort_key: bytes) -> None:
+        """Raise InvalidRequest if no item can have the keys under which none was found.
+
+        A malformed item may have any keys, and must remain readable and deletable.
+        """
+        self.check_query(key, ())
+        sort = self.schema.sort
+        if sort is None and sort_key:
+            raise InvalidRequest("this DynamoDB table has no sort key; omit sort_key")
+        if sort is not None and not sort_key:
+            raise InvalidRequest(f"this DynamoDB table has the sort key {sort.name}; pass sort_key")
+        self.check_query(key, (sort_key,))
+
+    def check_query(self, key: bytes, bounds: Iterable[bytes]) -> None:
+        """Raise InvalidRequest if a key or a bound of the sort key is text in place of a number."""
+        sort = self.schema.sort
+        given = [(self.schema.partition, key), *((sort, each) for each in bounds if sort)]
+        for attribute, value in given:
+            if attribute.type == "N" and value >= _FIRST_TEXT:
+                raise InvalidRequest(
+                    f"the key {attribute.name} is a number, but got {value!r:.100}; pass "
+                    "dynamo_client.encode_number(NUMBER), or the key of a returned record"
+                )
 
     def is_same(self, stored: Any, item: Item) -> bool:
         """Return whether writing a checked item would change nothing."""

@@ -89,6 +89,11 @@ class OpenTable:
     def place(self, key: bytes, sort_key: bytes) -> Slot:
         return new_tuple(Slot, (self.items, layout.shorten_key(key), sort_key))
 
+    def check_missing(self, key: bytes, sort_key: bytes) -> None:
+        """Raise InvalidRequest if an item is missing because its keys have the wrong type."""
+        if self.item_check is not None:
+            self.item_check.check_missing(key, sort_key)
+
     def locate(self, key: bytes, sort_key: bytes) -> ItemLocation:
         return new_tuple(ItemLocation, (self, key, self.place(key, sort_key)))
 

@@ -127,6 +127,8 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
             if value != record.value:
                 image = encode_image(value, store.register_bytes, store.protocol)
         if image == envelope.image:
+            if image is None:
+                item.table.check_missing(item.key, item.slot.sort_key)
             return Proposal(envelope.image, envelope.rows)
         if item.table.expiry and item.table.item_check is None and not is_unchecked:
             _check_new_expiry(store, item.table.expiry, envelope, value)

@@ -75,6 +75,8 @@ async def open_range(
         read = await scan_index(engine, table, fields, segment, after, deadline_ms)
         return partial(_read_first, read, fields)
     if fields is None:
+        if table.item_check is not None:
+            table.item_check.check_query(selection.key, map(as_key, selection.bounds.values()))
         return ItemRange(engine, table, _select_items(selection, after)).read
     key, position = selection.key, None
     partition = _encode_key(fields.partition, key) if fields.partition else as_key(key)

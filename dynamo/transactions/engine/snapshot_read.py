@@ -68,6 +68,9 @@ async def _read_until_stable(
                 [None if a == b else TransactionConflict() for a, b in pairs]
             )
         earlier = later
+    for item, (_, image) in zip(items, earlier, strict=True):
+        if image is None:
+            item.table.check_missing(item.key, item.slot.sort_key)
     values = await offload.compute(lambda: [decode_image(image) for _, image in earlier])
     now_ms = store.wall_ms()
     return [

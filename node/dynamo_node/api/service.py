@@ -280,13 +280,13 @@ class ApiService:
             raise to_error(Failure(Code.DEADLINE_EXCEEDED, reason, unknown=is_write)) from None
         return self.unwrap(response, response_type)
 
-    @charged_once
     def bind_request(self, write_id: WriteId, *fields: object) -> WriteId:
         """Tie an idempotency key to the fields that decide what its write does."""
         if not write_id.has_key or (self.status and self.status.protocol < V_REQUEST_CHECKS):
             return write_id  # an older node would take a retry for another write
         return write_id._replace(operation=bind_request(write_id.operation, packb(fields)))
 
+    @charged_once
     async def send_write(
         self,
         message: Put | StrongPut | StrongIncrement | StrongTouch,

@@ -9,6 +9,7 @@ import msgspec
 
 from dynamo.toolkit.process import offload
 from dynamo.transactions.dynamodb.errors import EmptyKey
+from dynamo.transactions.dynamodb.stored_items import Computed
 from dynamo.transactions.dynamodb.values import Item, item_size, normalize_item
 from dynamo.transactions.dynamodb.values.size import SizeBudget
 from dynamo_client import Action, DynamoError, TransactionCancelled, TransactionConflict
@@ -71,7 +72,7 @@ async def write_atomically(context: Context, request: Members, planned: Sequence
     _check_actions(context, planned)
     throttling.admit_actions([write.table for write in planned], "Write", 2)
     actions = [
-        Action(write.table.store, write.stored_key[0], write.compute, write.stored_key[1])
+        Action(write.table.store, write.stored_key[0], Computed(write.compute), write.stored_key[1])
         for write in planned
     ]
     token, fingerprint = None, b""

@@ -11,11 +11,12 @@ from dynamo.coordination.writes import counters
 from dynamo.crdt.documents import read_as_python
 from dynamo.crdt.entries import Content, Entry, Kind, encode_change
 from dynamo.errors import Code
+from dynamo.messages.kv import PUT_RESPONSE
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.types import OperationId, TableId
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.records.codec import decode_document_value
-from dynamo.records.idempotency import keyed_operation
+from dynamo.records.idempotency import KEY_IS_USED, bind_request, keyed_operation
 from dynamo.records.record import RETRIED_MAX, RetryWindow, operation_id, operation_stamp
 from dynamo.strong.register import ANY_VERSION, EMPTY, NEVER, RegisterChange, Verdict, decide
 
@@ -204,3 +205,38 @@ def test_a_key_lookup_does_not_wait_forever(cluster: DiskCluster) -> None:
     cluster.pass_ms(cluster.config.timing.request_timeout_ms)
     assert cluster.answers[id].code == Code.QUORUM_NOT_REACHED
     assert cluster.kernel("n1").in_flight() == 0
+
+
+def send_request(cluster: DiskCluster, node: str, table: TableId, amount: int) -> Any:
+    payload = increment(amount) if table == CRDT else b"%d" % amount
+    operation = bind_request(keyed(cluster), payload)
+    return cluster.put(node, b"k", payload, None, operation, table=table)
+
+
+@pytest.mark.parametrize("table", [CART, LWW, CRDT])
+def test_an_owner_that_missed_a_write_refuses_another_under_its_key(
+    cluster: DiskCluster, table: TableId
+) -> None:
+    cluster.crash("n3")
+    done(send_request(cluster, "n1", table, 1))
+    cluster.start("n3")
+    refusal = send_request(cluster, "n3", table, 2)
+    assert (refusal.code, refusal.message) == KEY_IS_USED[:2]
+    done(send_request(cluster, "n3", table, 1))
+    if table == CRDT:
+        assert read_document(cluster) == 1
+    else:
+        assert cluster.values("n3", b"k", 3, table=table) == [b"1"]
+
+
+def test_simultaneous_requests_under_one_key_are_applied_or_refused(cluster: DiskCluster) -> None:
+    payloads = {"n1": b"paid", "n2": b"shipped"}
+    for node, payload in payloads.items():
+        cluster.begin_put(node, b"k", payload, None, bind_request(keyed(cluster), payload))
+    cluster.settle()
+    stored = cluster.values("n3", b"k", 3)
+    assert stored
+    for node, payload in payloads.items():
+        retry = cluster.put(node, b"k", payload, None, bind_request(keyed(cluster), payload))
+        assert (retry.kind == PUT_RESPONSE) == (payload in stored)
+    assert cluster.values("n3", b"k", 3) == stored

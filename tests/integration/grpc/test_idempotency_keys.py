@@ -112,3 +112,53 @@ async def test_outcome_lookup_by_key(nodes: Nodes) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await nodes.kv[2].Put(kv_pb2.PutRequest(table="cart", **fenced), timeout=TIMEOUT_S)
     assert failure_of(refused.value).code == kv_pb2.FAILURE_CODE_WRITE_TOO_OLD
+
+
+async def test_another_request_under_a_used_key_is_refused(nodes: Nodes) -> None:
+    put, change = kv_pb2.PutRequest, kv_pb2.ChangeRequest
+    strong_put, increment = strong_pb2.StrongPutRequest, strong_pb2.StrongIncrementRequest
+    paid = {"value": b"paid"}
+    cases = [
+        (nodes.kv, "cart", ("Put", put, paid), ("Put", put, {"value": b"shipped"})),
+        (nodes.kv, "cart", ("Put", put, paid), ("Put", put, {**paid, "ttl_ms": 60_000})),
+        (nodes.kv, "cart", ("Put", put, paid), ("Delete", kv_pb2.DeleteRequest, {})),
+        (nodes.kv, "session", ("Put", put, paid), ("Put", put, {"value": b"shipped"})),
+        (nodes.kv, "document", ("Change", change, {"count": 1}), ("Change", change, {"count": 2})),
+        (nodes.strong, "ledger", ("Put", strong_put, paid), ("Put", strong_put, {"value": b"x"})),
+        (
+            nodes.strong,
+            "ledger",
+            ("Increment", increment, {"amount": 1, "codec": "json"}),
+            ("Increment", increment, {"amount": 2, "codec": "json"}),
+        ),
+        (
+            nodes.strong,
+            "ledger",
+            ("Increment", increment, {"amount": 1, "codec": "json"}),
+            ("Put", strong_put, paid),
+        ),
+    ]
+    for number, (stubs, table, first, second) in enumerate(cases):
+        write = {"table": table, **new_write(b"%d" % number)}
+
+        def send(stub: Any, call: Any, write: Any = write) -> Any:
+            method, request, fields = call
+            return getattr(stub, method)(request(**write, **fields), timeout=TIMEOUT_S)
+
+        await send(stubs[0], first)
+        with pytest.raises(grpc.aio.AioRpcError, match="another request") as refused:
+            await send(stubs[1], second)
+        assert refused.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+        await send(stubs[2], first)
+        found = await stubs[2].GetOutcome(kv_pb2.GetOutcomeRequest(**write), timeout=TIMEOUT_S)
+        assert found.outcome == kv_pb2.OUTCOME_APPLIED
+
+
+async def test_a_batch_refuses_only_the_write_with_a_used_key(nodes: Nodes) -> None:
+    used = new_write()
+    await nodes.kv[0].Put(kv_pb2.PutRequest(table="cart", value=b"v", **used), timeout=TIMEOUT_S)
+    for value, is_refused in ((b"other", True), (b"v", False)):
+        writes = [kv_pb2.BatchWrite(value=value, **each) for each in (used, new_write(b"new"))]
+        batch = kv_pb2.BatchPutRequest(table="cart", writes=writes)
+        results = (await nodes.kv[1].BatchPut(batch, timeout=TIMEOUT_S)).results
+        assert [each.HasField("failure") for each in results] == [is_refused, False]

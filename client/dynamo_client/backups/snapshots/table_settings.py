@@ -48,6 +48,8 @@ def save_settings(table: TableConfig) -> dict[str, Any]:
     for name in ("codec", "pr"):
         if settings[name] is None:
             del settings[name]
+    if table.former_ttls:
+        settings["former_ttls"] = [list(change) for change in table.former_ttls]
     if table.regions:
         return settings | {"regions": [list(pair) for pair in table.regions]}
     return {name: value for name, value in settings.items() if name not in _REGIONAL}
@@ -106,7 +108,8 @@ def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -
     differing = {
         field.name: value
         for field in _SETTINGS
-        if (value := wanted.get(field.name, field.default)) != present[field.name]
+        if field.name in present
+        and (value := wanted.get(field.name, field.default)) != present[field.name]
         and not (table.is_strong and field.name in ("r", "w", "sloppy"))
     }
     if not differing:

@@ -22,7 +22,7 @@ from dynamo.messages.strong import (
 )
 from dynamo.model.hlc import HybridClock
 from dynamo.model.types import NodeId, OperationId, TableId
-from dynamo.records.idempotency import is_keyed, keyed_operation
+from dynamo.records.idempotency import bind_request, is_keyed, keyed_operation
 from dynamo.records.record import operation_id
 from dynamo.strong.register import ANY_VERSION, NEVER, NO_VALUE, Verdict
 from dynamo.strong.slots import Slots, is_in_slot
@@ -188,7 +188,7 @@ class StrongClient:
         operation = operation_id(stamp, self._number, self._sequence)
         is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
         if is_hedged and self._rng.random() < 0.5:
-            operation = keyed_operation(stamp, operation)
+            operation = bind_request(keyed_operation(stamp, operation), b"%d" % stamp)
         elif self._number % 2:  # the other clients are like those of earlier releases
             operation = self._slots.take(operation)
         change = _PendingChange(history, request, operation, self._world.now)

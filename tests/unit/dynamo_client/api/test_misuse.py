@@ -211,8 +211,9 @@ def test_the_ttl_of_a_table_applies_unless_the_expiry_is_kept(db: sync.Database,
     table.put("k", 1, ttl="1h")
     table.update("k", lambda _: 2, ttl="keep")
     assert table.expires_at("k") < soon
-    with pytest.warns(sync.ExpiryExtended):
-        table.update("k", lambda _: 3)
+    table.update("k", lambda _: 3)
+    assert table.expires_at("k") < soon
+    table.update("k", lambda _: 3, ttl="30d")
     assert table.expires_at("k") > soon
     table.put("k", 4, ttl="never")
     table.put("k", 5, ttl="keep")

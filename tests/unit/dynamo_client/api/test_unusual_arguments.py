@@ -139,8 +139,7 @@ def resets(monkeypatch: pytest.MonkeyPatch) -> list[Database]:
 
 
 def test_a_wrong_argument_or_a_warning_resets_nothing(resets: list[Database], db: Any) -> None:
-    db.create_table("brief", conflict_rule="lww", ttl="30d")
-    ledger, brief = db.strong("ledger"), db.table("brief")
+    ledger = db.strong("ledger")
     for _ in range(20):  # a call that finds the connection busy would reset nothing anyway
         with pytest.raises(TypeError):
             db.transactions.read([(db.transactions.table("seats"), "k")], timeout_ms=Unordered(1))
@@ -148,9 +147,8 @@ def test_a_wrong_argument_or_a_warning_resets_nothing(resets: list[Database], db
             ledger.get("k", timeout_ms=Unordered(1))
         with pytest.raises(ValueError, match="ambiguous"):
             ledger.put("k", 1, if_absent=Ambiguous())
-    brief.put("k", 1, ttl="1m")
-    with warnings.catch_warnings(action="error"), pytest.raises(sync.ExpiryExtended):
-        brief.update("k", lambda _: 2)
+    with warnings.catch_warnings(action="error"), pytest.raises(sync.IgnoredSetting):
+        db.create_table("ignoring", conflict_rule="strong", sloppy=True, r=1, w=1)
     assert not resets
 
 

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -85,8 +86,8 @@ def test_python_clients_are_checked_as_put_item_is(
             with pytest.raises(InvalidRequest, match="is a DynamoDB table"):
                 items.put("p", value, sort_key=sort_key)
         with pytest.raises(InvalidRequest, match="is a DynamoDB table"):
-            db.transact(lambda tx: (tx.put(items, "q", "text"), tx.put(items, "r", "text")))
-        assert (items.get("p", sort_key="0"), items.get("q")) == (GOOD[0], None)
+            db.transact(lambda tx: [tx.put(items, key, "text", sort_key="0") for key in "qr"])
+        assert [items.get(key, sort_key="0") for key in "pq"] == [GOOD[0], None]
 
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
@@ -162,3 +163,38 @@ def test_a_restored_copy_is_indexed_swept_and_repaired(
         done = ddb.put_item(Item=key, **returns) if at % 2 else ddb.delete_item(Key=key, **returns)
         assert "Attributes" not in done
         assert items.get("p", sort_key=sort_key) == (key if at % 2 else None)
+
+
+def test_a_key_of_the_wrong_type_is_refused_not_missing(ddb: Client, db: sync.Database) -> None:
+    name = "numeric-keys"
+    ddb.create_table(
+        TableName=name,
+        KeySchema=[
+            {"AttributeName": "id", "KeyType": "HASH"},
+            {"AttributeName": "line", "KeyType": "RANGE"},
+        ],
+        AttributeDefinitions=[{"AttributeName": at, "AttributeType": "N"} for at in ("id", "line")],
+        BillingMode="PAY_PER_REQUEST",
+    )
+    item = wire(id=7, line=1)
+    ddb.put_item(TableName=name, Item=item)
+    table, seven, one = db.transactions.table(name), sync.encode_number(7), sync.encode_number(1)
+    for key, sort_key in (("7", one), (seven, "1"), (seven, b"")):
+        calls = [
+            partial(table.get, key, sort_key=sort_key),
+            partial(table.delete, key, sort_key=sort_key),
+            partial(table.update, key, lambda _: sync.KEEP, sort_key=sort_key),
+            partial(db.transactions.read, [(table, key, sort_key)]),
+        ]
+        for call in calls:
+            with pytest.raises(InvalidRequest, match=r"is a number|pass sort_key"):
+                call()
+        for batch in (table.batch_get, table.batch_delete):
+            wrong, missing = batch([(key, sort_key), (one, one)])
+            assert isinstance(wrong, InvalidRequest)
+            assert not isinstance(missing, Exception)
+    for records in (table.query("7"), table.query(seven, ge="1")):
+        with pytest.raises(InvalidRequest, match="is a number"):
+            list(records)
+    assert table.get(seven, sort_key=one) == item
+    assert [each.value for each in table.query(seven, ge=one)] == [item]
