@@ -36,12 +36,16 @@ from dynamo.transactions.errors import (
     TransactionConflict,
 )
 from dynamo.transactions.storage.envelope import Envelope, Intent, Mark
+from dynamo.transactions.storage.layout import compute_digest
 from dynamo.transactions.values import KEEP, Update, Written
 
 COMMIT_REGISTERS = 256
 """Registers in `tx-commits`. Clients must agree on it, because a token selects its register."""
 SECONDARIES_KEPT = 3
 """A mark with more is removed at once, rather than by the primary's next write."""
+
+_NO_FINGERPRINT = compute_digest(b"")
+"""In a stored receipt, it matches every request, because it says nothing of its own."""
 
 
 class Target(NamedTuple):
@@ -113,7 +117,8 @@ async def run_transaction(
             committed_ms, fingerprint = earlier.receipt
     # A commit that is older than one of the tables went to a dropped table of that name.
     items = await locate_all(engine, request.targets, deadline_ms)
-    if fingerprint == request.fingerprint and committed_ms >= _find_newest_creation_ms(items):
+    is_same = fingerprint in (request.fingerprint, _NO_FINGERPRINT)
+    if is_same and committed_ms >= _find_newest_creation_ms(items):
         return None
     raise TokenMismatch("the token was used for another transaction; choose a new token")
 

@@ -837,6 +837,7 @@ BOUNDS: dict[str, tuple[Bound, ...]] = {
 OTHER_LIMITS: dict[str, str] = {
     **TRANSACTION_OTHER_LIMITS,
     **SHIPPING_OTHER_LIMITS,
+    "dynamo.model.table_config:FORMER_TTLS_MAX": "length of a field",
     "dynamo.merkle.sketch:PENDING_MAX": "size of a batch of work",
     "dynamo.model.clock_hold:PERIODS_MAX": "length of a field",
     "dynamo.coordination.load_meter:_KEY_BYTES_MAX": "length of a field",

@@ -286,10 +286,11 @@ async def test_direct_grants_work_until_they_are_converted(cluster: SecureCluste
         each for name in ("accounts", "cart", long) for each in list_direct_grants(name, "write")
     ]
     key = await cluster.add_user("old", *direct, ("read", "tx.plain", ""))
-    await root.write([Action(root.table("accounts"), "k", lambda _: 1)], token="t")
+    once = {"token": "t", "fingerprint": b"request"}
+    await root.write([Action(root.table("accounts"), "k", lambda _: 1)], **once)
     async with cluster.connect(key) as db:
         accounts = db.transactions.table("accounts")
-        assert await db.transactions.write([Action(accounts, "k", lambda _: 2)], token="t") is None
+        assert await db.transactions.write([Action(accounts, "k", lambda _: 2)], **once) is None
         assert (await accounts.update("k", lambda n: n + 1)).new == 2
         assert (await db.strong("tx.accounts", RAW).get("k")).found
 
@@ -298,7 +299,7 @@ async def test_direct_grants_work_until_they_are_converted(cluster: SecureCluste
         assert (await dynamo("role convert"))["changed"]
         assert (await dynamo("doctor"))["checks"]["grants"] == "ok"
         grants = (await cluster.root.security.describe())["roles"]["old"]
-        assert await db.transactions.write([Action(accounts, "k", lambda _: 9)], token="t") is None
+        assert await db.transactions.write([Action(accounts, "k", lambda _: 9)], **once) is None
         assert {each["table"] for each in grants} == {"accounts", "tx:cart", long, "tx.plain"}
         assert (await accounts.update("k", lambda n: n + 1)).new == 3
         with pytest.raises(PermissionDenied):

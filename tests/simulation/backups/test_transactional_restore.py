@@ -12,6 +12,7 @@ from simulator.simulated_loop import Simulation
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.transactions.engine import edits
 from dynamo_client import (
+    DELETE,
     KEEP,
     Action,
     Database,
@@ -47,8 +48,8 @@ def test_intents_are_decided_by_the_snapshot(partner: str, tmp_path: Path) -> No
         orders = tables["orders"]
         for key in ("changed", "deleted", "tested", "not changed", "not deleted"):
             await orders.put(key, "old")
-        committed = {"changed": "new", "deleted": None, "tested": KEEP, "inserted": "new"}
-        aborted = {"not changed": "new", "not deleted": None, "not inserted": "new"}
+        committed = {"changed": "new", "deleted": DELETE, "tested": KEEP, "inserted": "new"}
+        aborted = {"not changed": "new", "not deleted": DELETE, "not inserted": "new"}
         with pytest.MonkeyPatch.context() as patch:  # as if the client died before its cleanup
             patch.setattr(edits, "release", lambda _, envelope, **__: envelope)
             patch.setattr(edits, "retire_marks", lambda envelope, finished: envelope)

@@ -19,6 +19,7 @@ from dynamo.testing.cluster.store import DISK_BYTES
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TABLES, TIMING, ScenarioConfig
 from dynamo_client import (
+    DELETE,
     Action,
     Database,
     Field,
@@ -95,8 +96,8 @@ async def read_log(db: Database, name: str) -> list[tuple[bytes, bool]]:
     return sorted((each.key, each.new is None) for page in pages for each in page.records)
 
 
-def delete(_: object) -> None:
-    return None
+def delete(_: object) -> object:
+    return DELETE
 
 
 @pytest.mark.parametrize("full", [("n3",), ("n2", "n3"), ALL], ids=len)

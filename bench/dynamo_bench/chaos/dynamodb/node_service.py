@@ -21,6 +21,7 @@ from dynamo_bench.chaos.dynamodb.api import (
 from dynamo_bench.chaos.transactions.history import Item, Step, Value
 from dynamo_bench.chaos.transactions.workload import Failed, Gateway
 from dynamo_client import (
+    DELETE,
     KEEP,
     Action,
     ConditionFailed,
@@ -79,4 +80,6 @@ def _run_step(step: Step, stored: Any) -> Any:
     if not step.holds(old):
         raise ConditionFailed(stored)
     new = step.apply(old)
-    return KEEP if step.effect == "keep" else new and encode_key(step.item) | encode_value(new)
+    if step.effect == "keep":
+        return KEEP
+    return encode_key(step.item) | encode_value(new) if new else DELETE

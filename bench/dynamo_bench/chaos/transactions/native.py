@@ -19,6 +19,7 @@ from dynamo_bench.chaos.transactions.history import (
 )
 from dynamo_bench.chaos.transactions.workload import Failed
 from dynamo_client import (
+    DELETE,
     KEEP,
     Action,
     ConditionFailed,
@@ -149,7 +150,9 @@ def _run_step(step: Step, stored: Any) -> Any:
     if not step.holds(old):
         raise ConditionFailed(stored)
     new = step.apply(old)
-    return KEEP if step.effect == "keep" else new and {**new._asdict(), "trail": [*new.trail]}
+    if step.effect == "keep":
+        return KEEP
+    return {**new._asdict(), "trail": [*new.trail]} if new else DELETE
 
 
 def _decode(stored: Any) -> Value | None:

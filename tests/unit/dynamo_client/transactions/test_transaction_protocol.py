@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from timing.virtual_loop import passing
 
 from dynamo_client import (
+    DELETE,
     KEEP,
     Action,
     CursorTooOld,
@@ -181,7 +182,7 @@ async def test_read_transaction_notices_an_item_that_came_and_went() -> None:
         nonlocal moves
         async with turn:
             if slot.table == cluster.ids["tx.t"] and (moves := moves - 1) >= 0:
-                updates = {key: None if key == slot.key else "coin" for key in (b"a", b"b")}
+                updates = {key: DELETE if key == slot.key else "coin" for key in (b"a", b"b")}
                 await writer.write(Action(table, k, lambda _, v=v: v) for k, v in updates.items())
                 await writer.flush()
             return await read(slot, *arguments, **options)

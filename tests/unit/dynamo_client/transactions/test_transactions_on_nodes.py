@@ -176,6 +176,6 @@ def test_blocking_client() -> None:
         table = db.transactions.table(db.transactions.create_table("books", indexes=[BY_PRICE]))
         table.put("a", {"kind": "book", "price": 1})
         db.transact(lambda each: each.put(table, "b", each.get(table, "a")))
-        db.transactions.write([sync.Action(table, "a", lambda _: None)])
+        db.transactions.write([sync.Action(table, "a", lambda _: sync.DELETE)])
         assert db.transactions.read([(table, "a")]) == [None]
         assert [record.key for record in table.query_index("by-price", "book", le=1)] == [b"b"]
