@@ -730,7 +730,8 @@ class Database:
         """Change a table's settings. Raises like `create_table`.
 
         After a change of N, R, W or `sloppy`, requests use the stricter of the old and the new
-        setting until the table's replicas are in sync.
+        setting until the table's replicas are in sync. If N changes and you give neither `r` nor
+        `w`, majorities stay majorities, and other quorums rise if they would no longer overlap.
 
         For a transactional table, `n` applies to both its items and its indexes, and `regions`
         starts moving the table to those regions.

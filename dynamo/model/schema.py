@@ -204,8 +204,8 @@ class Schema(NamedTuple):
                     f"the {field} of {name} is {getattr(old, field)} and cannot be changed; "
                     "create another table and copy the data"
                 )
-        derived = {"r": 1, "w": 1} if old.is_strong else {}
         options = _resolve_size(options, old)
+        derived = {"r": 1, "w": 1} if old.is_strong else derive_quorums(get_settings(old), options)
         table = _build_table({**get_settings(old), **derived, **options}, holders, limits)
         require_given_pr(table, options)
         if table == old:
@@ -439,6 +439,23 @@ def _resolve_size(options: Options, old: TableConfig | None) -> dict[str, Any]:
             "instead of its N"
         )
     return {**options, "regions": tuple((name, options["n"]) for name, _ in old.regions)}
+
+
+def derive_quorums(old: Options, changes: Options) -> dict[str, int]:
+    """Return the R and W that follow a change of N, unless `changes` give either.
+
+    Majorities stay majorities. Other quorums rise to majorities if they would no longer overlap.
+    `regions` in `changes` must be parsed.
+    """
+    n = changes["regions"][0][1] if changes.get("regions") else changes.get("n")
+    if type(n) is not int or "r" in changes or "w" in changes:
+        return {}
+    majority = n // 2 + 1
+    if old["r"] == old["w"] == old["n"] // 2 + 1:
+        return {"r": majority, "w": majority}
+    if old["n"] < old["r"] + old["w"] <= n:
+        return {"r": max(old["r"], majority), "w": max(old["w"], majority)}
+    return {}
 
 
 def _check_move(before: TableConfig, after: TableConfig) -> None:

@@ -61,7 +61,7 @@ class TableConfig:
     position, counting from 1."""
     n: int = 3
     """Replicas, at most the number of nodes. Raising it tolerates more lost disks and costs space
-    and traffic."""
+    and traffic. Above 3, cluster.yml must also give R or W, unless they are always majorities."""
     r: int = 2
     """Read quorum, at most N. Raising it makes reads fresher, slower and less available."""
     w: int = 2

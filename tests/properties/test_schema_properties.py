@@ -141,6 +141,26 @@ def test_invalid_change_is_rejected(options: dict[str, object], reason: str) -> 
         schema.altered("a", options, 3, Limits())
 
 
+@given(tables(), st.integers(1, N_MAX), st.booleans())
+def test_raising_n_alone_keeps_the_overlap(old: TableConfig, added: int, by_region: bool) -> None:
+    n, schema = old.n + added, founding_schema([old], (("eu", 0),) if by_region else ())
+    size = {"regions": f"eu:{n}"} if by_region else {"n": n}
+    new = schema.altered("t", size, n, Limits()).table("t")
+    assert (new.r + new.w > n) == (old.r + old.w > old.n)
+    assert new.r >= old.r
+    assert new.w >= old.w
+    chosen = schema.altered("t", size | {"r": 1}, n, Limits()).table("t")
+    assert (chosen.r, chosen.w) == (1, old.w)
+
+
+@given(st.lists(st.integers(1, N_MAX), min_size=2, unique=True))
+def test_majorities_follow_n(sizes: list[int]) -> None:
+    schema = founding_schema(()).created("t", {"n": sizes[0]}, N_MAX, Limits())
+    for n in sizes[1:]:
+        schema = schema.altered("t", {"n": n}, N_MAX, Limits())
+        assert schema.table("t").r == schema.table("t").w == n // 2 + 1
+
+
 def test_table_count_is_limited() -> None:
     schema = founding_schema(())
     for number in range(TABLES_MAX):

@@ -13,7 +13,7 @@ from dynamo.config import (
     parse_regions,
 )
 from dynamo.errors import InvalidRequest
-from dynamo.model.schema import FIXED
+from dynamo.model.schema import FIXED, derive_quorums
 from dynamo.model.system_tables import ITEMS_PREFIX
 from dynamo.model.transactional_regions import is_moving, list_dependencies
 from dynamo.model.types import TableId
@@ -152,7 +152,7 @@ def _build_target(
     try:
         regions = parse_regions(f"tables.{name}.regions", changes["regions"])
         check_table_regions(name, regions, holders)
-        return TableConfig(**settings)
+        return TableConfig(**settings | derive_quorums(current, {**changes, "regions": regions}))
     except ConfigError as error:
         raise InvalidRequest(str(error)) from error
     except TypeError:

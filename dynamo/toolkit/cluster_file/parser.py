@@ -124,13 +124,12 @@ def _parse_table(name: str, position: int, section: Section, defaults: Section) 
         warnings.warn(warning, IgnoredSetting, stacklevel=1)
     has_quorum = {"r", "w"} & {*defaults, *section}
     if not (has_quorum or table.is_global) and table.r + table.w <= table.n:
-        majority = table.n // 2 + 1
-        warnings.warn(
-            f"tables.{name}: the default r={table.r} and w={table.w} do not overlap at "
-            f"n={table.n}, so reads may miss acknowledged writes; set `r` and `w`, such as "
-            f"{majority} for majorities, and use `dynamo table alter` if the table exists",
-            UserWarning,
-            stacklevel=1,
+        # With another default, a node that lost its disk would disagree on the first epoch.
+        raise ConfigError(
+            f"tables.{name}",
+            f"the default r={table.r} and w={table.w} do not overlap at n={table.n}, so reads may "
+            f"miss acknowledged writes; set `r` and `w`, such as {table.n // 2 + 1} for "
+            "majorities. If the table exists, copy them from `dynamo table describe`",
         )
     return table
 

@@ -27,6 +27,8 @@ def list_table_edits(
             yield name, f"tables.{name}.conflict_rule: create another table and copy the data"
         elif edits:
             paths = ", ".join(f"tables.{name}.{field}" for field in edits)
+            if edits.keys() & {"n", "regions"}:  # otherwise R and W would follow N
+                edits |= {letter: settings[letter] for letter in "rw" if letter in settings}
             yield name, f"{paths}: run `dynamo table alter {name} {_format_fields(edits)} --wait`"
 
 

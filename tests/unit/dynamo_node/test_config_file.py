@@ -222,11 +222,10 @@ def test_quorums_may_be_capitals() -> None:
         parse(TEXT.replace(" r: 2,", " r: 2, R: 1,"))
 
 
-def test_default_quorums_that_do_not_overlap_warn_and_stay() -> None:
+def test_default_quorums_that_do_not_overlap_are_refused() -> None:
     nodes = ", ".join(f"n{at}: {{port: {7400 + at}}}" for at in range(4))
     head = f"cluster: {{name: local, id: local}}\nnodes: {{{nodes}}}\ntables:\n  cart: "
-    with pytest.warns(UserWarning, match="tables.cart.* 3 for majorities"):
-        (table,) = parse(head + "{n: 4}").tables
-    assert (table.r, table.w) == (2, 2)
+    with pytest.raises(ConfigFileError, match=r"tables.cart.* 3 for majorities"):
+        parse(head + "{n: 4}")
     for deliberate in "{n: 4, r: 1}", "{n: 4, conflict_rule: strong}", "{n: 3}":
-        assert parse(head + deliberate).tables  # a warning would be an error
+        assert parse(head + deliberate).tables

@@ -32,5 +32,6 @@ def test_changing_n_and_planning_to_shrink() -> None:
             planned = dynamo(f"member plan {change}")
             assert (planned.exit_code, "drop to N=1" in planned.stderr) == (0, True)
 
-        assert "`dynamo table alter cart r=2 w=2`" in dynamo("table alter cart n=2 --wait").stderr
-        assert "R and W" not in dynamo("table alter cart r=2 w=2 --wait").stderr
+        assert "R + W <= N" not in dynamo("table alter cart n=2 --wait").stderr
+        assert "table cart: N/R/W 2/2/2" in dynamo("status").stdout
+        assert "R + W <= N" in dynamo("table alter cart r=1 w=1 --wait").stderr

@@ -57,6 +57,12 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
         read_region_nodes(tmp_path / "none.yml", "us")
 
 
+def test_a_move_to_more_replicas_keeps_the_overlap() -> None:
+    single = {**CART, "n": 1, "r": 1, "w": 1, "regions": {"eu": 1}}
+    last = plan_steps("cart", single, {"regions": "us:3"}, HOLDERS)[-1]
+    assert (last["r"], last["w"]) == (2, 2)
+
+
 def test_an_interrupted_move_plans_the_same_steps() -> None:
     steps = plan_steps("cart", CART, {"regions": "us:3"}, HOLDERS)
     assert [step["regions"] for step in steps] == [{"eu": 3, "us": 3}, "us:3"]
@@ -68,7 +74,7 @@ def test_an_interrupted_move_plans_the_same_steps() -> None:
     "changes",
     [
         {"regions": "ap:3"},
-        {"regions": "us:1"},
+        {"regions": "us:1", "w": 2},
         {"regions": "us:3,ap:2"},
         {"regions": "us:3", "ttl": "soon"},
         {"regions": "us:3", "colour": "red"},

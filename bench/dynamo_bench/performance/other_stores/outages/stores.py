@@ -83,8 +83,8 @@ _TABLES = {
         "Its update becomes a sibling of the old value.",
     ),
     "n5": _Table(
-        "`n=5`",
-        {"n": 5},
+        "`n=5 r=2 w=2`",
+        {"n": 5, "r": 2, "w": 2},
         "the default table with five copies, as the other stores have",
         "Consistency, also without an outage, because R + W ≤ N. Each write goes to five disks.",
     ),
