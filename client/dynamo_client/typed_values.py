@@ -4,7 +4,6 @@ Values are stored as the maps and lists of the default codec, so untyped readers
 can read them. msgspec converts and validates; it passes Pydantic models to Pydantic.
 """
 
-import warnings
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
@@ -24,7 +23,7 @@ _STORED_TYPES = (bytes, bytearray, datetime, date, time, timedelta, Decimal, UUI
 
 
 class LossyValue(UserWarning):
-    """A value that a `typed` codec wrote reads back without a field, or with a changed one."""
+    """The cause of a CannotEncode: a `typed` value would lose a field, or have a changed one."""
 
 
 @overload
@@ -38,7 +37,7 @@ def typed(value_type: Any) -> Codec[Any, Any]:
     `typed` raises InvalidRequest if it does not support the type.
 
     Writing a value that does not match the type raises CannotEncode, and reading such a value
-    raises CannotDecode. If a value would read back differently, writing it warns with LossyValue.
+    raises CannotDecode. Writing a value that would read back differently also raises CannotEncode.
 
     A stored value may have fields that `value_type` does not declare. `update`, `compare_and_set`
     and `transact` preserve those fields when they write the value back.
@@ -71,7 +70,7 @@ class _Converter:
         payload = _dump(value)
         # Dataclasses do not check their fields; never store what reads reject.
         if loss := find_loss(value, self._load(MSGPACK.decode(payload)), self._name):
-            warnings.warn(loss, LossyValue, stacklevel=1)
+            raise LossyValue(loss)
         return payload
 
     def decode(self, payload: bytes) -> Any:
@@ -120,8 +119,8 @@ class _Update:
         if not self._unknown:
             return payload
         fields = self._unknown.find(value, MSGPACK.decode(payload))
-        for loss in self._unknown.losses[:1]:
-            warnings.warn(loss, LossyValue, stacklevel=1)
+        if self._unknown.losses:
+            raise LossyValue(self._unknown.losses[0])
         expected: bytes | None = self._read_back(payload)
         if expected != self._read_back(payload):  # a validator uses the time or a random number
             expected = None

@@ -1,6 +1,5 @@
 """A changed type reads an old value as its library reads the JSON of that value."""
 
-import warnings
 from dataclasses import make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -83,13 +82,16 @@ def test_a_field_is_renamed_with_an_alias(alias: Any, is_random: bool) -> None:
         email: str = Field("", validation_alias=alias)
         nonce: Annotated[str, pydantic.AfterValidator(lambda _: uuid4().hex * is_random)] = ""
 
+        def __eq__(self, other: object) -> bool:
+            """Ignore the nonce, or the write would be refused as lossy."""
+            return isinstance(other, User) and self.email == other.email
+
     stored = {"mail": "old", "all": ["old"]}
     update = begin_update(codec := typed(list[User]))
     users = update.decode(MSGPACK.encode([stored]))
     assert users == [User.model_validate(stored)]
     users[0].email = "new"
-    with warnings.catch_warnings(action="ignore" if is_random else "error"):
-        assert codec.decode(update.encode(users))[0].email == "new"
+    assert codec.decode(update.encode(users))[0].email == "new"
 
 
 def test_an_alias_does_not_take_the_value_of_another_field() -> None:

@@ -120,7 +120,7 @@ class UnknownFields:
                 if repr(united.setdefault(key, stored)) != repr(stored):
                     self.losses.append(
                         f"siblings differ in {_name_field(value, key)}, which this type lacks, so "
-                        "only one value is kept; add the field to the type and merge it"
+                        "one value would be lost; add the field to the type and merge it"
                     )
         present = _as_map(dump)
         for key, stored in united.items():
@@ -149,8 +149,9 @@ class UnknownFields:
             dropped += [part for parts in unused.values() for part in parts]
         if any(own[at] is None and not matches[at] for at in members):
             self.losses += [
-                f"{name}, which this type lacks, is lost with an element that was removed or "
-                "rebuilt; modify the element in place, or add the field to the type"
+                f"{name}, which this type lacks, would be lost with an element that was removed or "
+                "rebuilt; modify the element in place, remove it in an update of its own, or add "
+                "the field to the type"
                 for part in dropped
                 for name in part.list_unknown()
             ]

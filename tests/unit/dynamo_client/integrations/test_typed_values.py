@@ -204,12 +204,13 @@ class Point(TypedDict):
         (tuple[msgspec.defstruct("Empty", []), Point], ({}, {"x": 1, "y": 2}), "fewer keys"),
     ],
 )
-def test_a_value_that_reads_back_differently_warns(value_type, value, loss):
-    with pytest.warns(LossyValue, match=loss):
+def test_a_value_that_reads_back_differently_is_refused(value_type, value, loss):
+    with warnings.catch_warnings(action="ignore"), pytest.raises(CannotEncode, match=loss) as error:
         encode_value(typed(value_type), value)
+    assert isinstance(error.value.__cause__, LossyValue)
 
 
-def test_conversions_and_transient_fields_do_not_warn():
+def test_conversions_and_transient_fields_are_accepted():
     class Draft(pydantic.BaseModel):
         is_dirty: bool = pydantic.Field(False, exclude=True)
 
@@ -219,10 +220,13 @@ def test_conversions_and_transient_fields_do_not_warn():
         line: Line
         anything: Any
         draft: Draft
+        seen: object = field(default=None, compare=False)
+
+        def __post_init__(self):
+            self.seen = id(self)
 
     reading = Reading(float("nan"), Line("tea", 0.1), (LINE, {1}), Draft(is_dirty=True))
-    with warnings.catch_warnings(action="error"):
-        read = decode_value(typed(Reading), encode_value(typed(Reading), reading))
+    read = decode_value(typed(Reading), encode_value(typed(Reading), reading))
     assert (read.line.price, read.draft) == (Decimal("0.1"), Draft())
 
 

@@ -1,7 +1,6 @@
 """An old version of a program updates the values that a newer one wrote with more fields."""
 
 import copy
-import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict
@@ -11,10 +10,10 @@ import msgspec
 import pydantic
 import pytest
 
-from dynamo_client import MSGPACK, CannotEncode, LossyValue, connect, sync, typed
+from dynamo_client import MSGPACK, CannotEncode, connect, sync, typed
 from dynamo_node import ThreadedCluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("error::dynamo_client.LossyValue")]
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::dynamo_client.LossyValue")]
 
 
 @dataclass
@@ -150,16 +149,13 @@ def test_a_merge_keeps_the_unknown_fields_of_every_sibling(db: sync.Database) ->
     assert db.table("cart").get(key).values == [merged]
 
 
-def test_siblings_that_differ_in_an_unknown_field_warn(db: sync.Database) -> None:
+def test_siblings_that_differ_in_an_unknown_field_stay(db: sync.Database) -> None:
     key, orders = uuid4().hex, db.table("cart", typed(Order), merge=merge_orders)
     for coupon in "XY":
         db.table("cart").put(key, {"state": "new", "coupon": coupon})
     with pytest.raises(CannotEncode, match=r"Order\.coupon"):
         orders.update(key, lambda order: order)
     assert len(db.table("cart").get(key).values) == 2
-    with pytest.warns(LossyValue, match=r"Order\.coupon"):
-        orders.update(key, lambda order: order)
-    assert db.table("cart").get(key).value["coupon"] in "XY"
 
 
 @pytest.mark.parametrize(
@@ -177,10 +173,9 @@ def test_a_field_follows_its_element(db: sync.Database, fn: Any, lines: Any) -> 
     assert found == {**STORED, "lines": lines}
 
 
-def test_a_rebuilt_element_warns_and_inherits_nothing(db: sync.Database) -> None:
-    with pytest.warns(LossyValue, match=r"Line\.gift"):
-        found = update(db, Order, STORED, lambda old: Order("new", [Line("ham"), old.lines[1]]))
-    assert found == {**STORED, "lines": [{"sku": "ham", "count": 1}, JAM]}
+def test_rebuilding_an_element_with_an_unknown_field_is_refused(db: sync.Database) -> None:
+    with pytest.raises(CannotEncode, match=r"Line\.gift"):
+        update(db, Order, STORED, lambda old: Order("new", [Line("ham"), old.lines[1]]))
 
 
 @dataclass
@@ -269,13 +264,12 @@ def test_the_elements_of_a_set_keep_their_own_fields(db: sync.Database) -> None:
 def test_a_type_that_never_reads_back_equal_keeps_unknown_fields(db: sync.Database) -> None:
     @dataclass
     class Visit:
-        id: UUID | None = None
+        id: UUID | None = field(default=None, compare=False)
 
         def __post_init__(self) -> None:
             self.id = uuid4()
 
-    with warnings.catch_warnings(action="ignore"):
-        assert update(db, Visit, {"page": "home"}, lambda visit: visit)["page"] == "home"
+    assert update(db, Visit, {"page": "home"}, lambda visit: visit)["page"] == "home"
 
 
 @pytest.mark.parametrize("value_type", [Order, OrderStruct, OrderModel])
