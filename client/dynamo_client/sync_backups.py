@@ -315,6 +315,7 @@ def import_table(
     dry_run: bool = False,
     skip_totals: bool = False,
     types: Mapping[str, str] | None = None,
+    keep_last: bool = False,
 ) -> int:
     """Write a file's rows over the stored items, and return the number of unexpired rows.
 
@@ -338,6 +339,8 @@ def import_table(
     `skip_totals`: True to leave out the rows that may hold totals or units.
     `types`: the types of CSV or XLSX columns, such as `{"price": "decimal", "day": "date:dmy"}`.
       Other CSV columns stay text.
+    `keep_last`: True to let a row replace a different, earlier row with the same key. By default,
+      such a row stops the import.
     """
     return db.wait(
         lambda: backups.import_table(
@@ -355,5 +358,6 @@ def import_table(
             dry_run=dry_run,
             skip_totals=skip_totals,
             types=types,
+            keep_last=keep_last,
         )
     )

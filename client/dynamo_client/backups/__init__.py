@@ -326,6 +326,7 @@ async def import_table(
     dry_run: bool = False,
     skip_totals: bool = False,
     types: Mapping[str, str] | None = None,
+    keep_last: bool = False,
 ) -> int:
     """Write a file's rows over the stored items, and return the number of unexpired rows.
 
@@ -349,6 +350,8 @@ async def import_table(
     `skip_totals`: True to leave out the rows that may hold totals or units.
     `types`: the types of CSV or XLSX columns, such as `{"price": "decimal", "day": "date:dmy"}`.
       Other CSV columns stay text.
+    `keep_last`: True to let a row replace a different, earlier row with the same key. By default,
+      such a row stops the import.
     """
     options = ImportOptions(
         skip=skip,
@@ -362,6 +365,7 @@ async def import_table(
         dry_run=dry_run,
         skip_totals=skip_totals,
         types=types,
+        keep_last=keep_last,
     )
     return await import_file(db, table, str(file), options, _count_items())
 

@@ -30,7 +30,7 @@ class LiveValues(NamedTuple):
 
 
 async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> LiveValues | None:
-    """Read from R replicas; return None if they are unreachable or lack the item."""
+    """Read from R replicas; return None if they are unreachable, or no owner has the item."""
     router = db._require_router()
     calls = router.calls
     deadline_ms = calls.now_ms() + TRANSFER_TIMEOUT_MS
@@ -38,14 +38,17 @@ async def read_live_values(db: Database, table: TableConfig, key: ItemKey) -> Li
         table = router.view.table_by_id(table.id)
         request = router, key, partition_of_key(key), table, table.r, deadline_ms
         answer = await calls.run(ReplicaRead(*request), calls.now_ms())
-        if not isinstance(answer, QuorumRead) and answer.code is Code.QUORUM_NOT_REACHED:
-            # The read may have avoided owners that are catching up.
+        if isinstance(answer, QuorumRead):
+            needs_all = not answer.merged(table.conflict_rule, router.view.window)[0].values
+        else:
+            needs_all = answer.code is Code.QUORUM_NOT_REACHED
+        if needs_all:  # the read may have avoided owners that the scan used, or that catch up
             answer = await calls.run(AllOwnersRead(*request), calls.now_ms())
         if isinstance(answer, QuorumRead):
             break
         if answer.code is Code.QUORUM_NOT_REACHED:
             if calls.now_ms() < deadline_ms and "no answer" in dict(answer.causes).values():
-                continue  # a replica that merely pauses must not cost the item its TTL
+                continue  # a replica that merely pauses must not fail the export
             return None
         if answer.code is not Code.WRONG_RING:
             raise answer.error()

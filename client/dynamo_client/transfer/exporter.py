@@ -8,7 +8,7 @@ from dynamo.model.ranges import encode_cursor
 from dynamo.model.types import ItemKey
 from dynamo.records.expiry_times import NEVER
 from dynamo.ring import partition_of, token_of
-from dynamo.toolkit.inputs.errors import warn
+from dynamo_client._requests.expiry import build_unread_error
 from dynamo_client.codecs import MSGPACK, RAW
 from dynamo_client.database import Database
 from dynamo_client.item import Entry
@@ -31,23 +31,18 @@ async def export_file(
 ) -> None:
     """Export each item as a `get` during the export would find it. Raises DynamoError."""
     if model := await find_model(db, table):
-        return await export_items(db, model, file, resume, progress)
+        await export_items(db, model, file, resume, progress)
+        return
     reader = _TableReader(db, table)
     entries = reader.scan(after=recover_last_row(file) if resume else None)
-    async with export_rows(file, resume=resume) as write:
-        try:
-            async with scan_in_batches(entries, entries.more) as batches:
-                async for batch in batches:
-                    rows = await reader.build_rows(batch)
-                    await write(rows)
-                    progress.add(len(rows))
-        finally:
-            if reader.unknown_expiries:
-                warn(
-                    file,
-                    f"{reader.unknown_expiries:,} items were exported without their ttl, if they "
-                    "have one; export again when all nodes are reachable and upgraded",
-                )
+    async with (
+        export_rows(file, resume=resume) as write,
+        scan_in_batches(entries, entries.more) as batches,
+    ):
+        async for batch in batches:
+            rows = await reader.build_rows(batch)
+            await write(rows)
+            progress.add(len(rows))
 
 
 class _TableReader:
@@ -57,7 +52,6 @@ class _TableReader:
         self._db = db
         self._config = db.view().table(name)
         self._is_crdt = self._config.conflict_rule == "crdt"
-        self.unknown_expiries = 0
 
     def scan(self, after: Row | None) -> Entries:
         name = self._config.name
@@ -93,8 +87,7 @@ class _TableReader:
             return await self._read_strong_row(row, entry.version)
         live = await read_live_values(self._db, self._config, self._build_key(row))
         if live is None:
-            self.unknown_expiries += 1
-            return row
+            raise build_unread_error()
         if not live.expiries_ms:
             return None
         if not self._is_crdt:
@@ -113,8 +106,7 @@ class _TableReader:
                 return None
             row = row._replace(payloads=(item.value,))
             version = item.version
-        self.unknown_expiries += 1
-        return row
+        raise build_unread_error()
 
     def _add_expiries(self, row: Row, expiries_ms: tuple[int, ...]) -> Row:
         if self._config.ttl is None and set(expiries_ms) == {NEVER}:

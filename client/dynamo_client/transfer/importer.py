@@ -1,7 +1,7 @@
 """Write a file's rows to a table, many at a time and in bounded memory.
 
 Each row replaces the stored item, so an interrupted import can be repeated. Rows with the same key
-are never written concurrently, so the last one wins.
+are never written concurrently, so with `keep_last` the last one wins.
 """
 
 import asyncio
@@ -80,8 +80,6 @@ async def import_file(
             remedy = "correct them or pass --skip-invalid"
             raise InvalidRequest(f"{file}: invalid rows: {reader.invalid:,}; {remedy}")
         warn(file, f"invalid rows skipped: {reader.invalid:,}")
-    if reader.repeated:
-        warn(file, f"rows that replaced an earlier row with the same key: {reader.repeated:,}")
     if writer.expired:
         warn(file, f"expired rows skipped: {writer.expired:,}; --ignore-ttl imports them")
     return progress.count - writer.expired

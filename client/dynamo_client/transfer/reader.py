@@ -3,7 +3,7 @@
 import reprlib
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -29,9 +29,7 @@ from dynamo_client.transfer.held_rows import hold_rows
 from dynamo_client.transfer.key_fields import find_value, read_key
 from dynamo_client.transfer.parquet_format import parse_columns
 from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
-
-TRACKED_KEYS_MAX = 1_000_000
-"""Key hashes kept to report repeated keys. Repeats of later keys are applied but not reported."""
+from dynamo_client.transfer.seen_keys import SeenKeys
 
 _DEFAULT_KEYS = ("id", "_id")
 _INVALID_ROWS_SHOWN = 100
@@ -56,6 +54,7 @@ class ImportOptions:
     dry_run: bool = False
     skip_totals: bool = False
     types: Mapping[str, str] | None = None
+    keep_last: bool = False
 
 
 class RowReader:
@@ -82,7 +81,7 @@ class RowReader:
         self._check, self._named_fields = check, named_fields
         self._misspelled: set[str] = set()
         self._key, self._key_hint = options.key, _KEY_HINT
-        self._seen: set[int] = set()
+        self._seen = SeenKeys()
         self._count = 0
         self._is_key_chosen = options.key is not None
         self.position = options.skip
@@ -91,13 +90,11 @@ class RowReader:
         """Bad rows that were skipped."""
         self.is_at_bad_row = False
         """Whether reading stopped at a row that can be skipped."""
-        self.repeated = 0
-        """Rows whose key an earlier row had."""
 
     def read(self, name: str) -> Generator[Row]:
         """Yield the rows in order. Raises InvalidRequest with the position of a bad record."""
         try:
-            with translate_os_errors(name), closing(self._probe):
+            with translate_os_errors(name), closing(self._probe), closing(self._seen):
                 yield from filter(None, self._read_files(name))
         except MissingColumns as error:
             raise InvalidRequest(f"{error}; {self._key_hint}") from None
@@ -173,6 +170,9 @@ class RowReader:
         if not (self._is_key_chosen or problem or isinstance(record, KeyedRow)):
             self._choose_key(source, record, is_dynamodb=is_item)
         if self._count <= self._options.skip:
+            if not (problem or self._options.keep_last):  # a later row may repeat its key
+                with suppress(InvalidRequest):
+                    self._remember(self._build_row(source, record, is_item))
             return None
         try:
             if problem:
@@ -187,7 +187,12 @@ class RowReader:
                 warn(place, f"record {self._count:,} is invalid: {error}")
             return None
         self._is_key_chosen = True
-        self._track_key(row)
+        if not self._options.keep_last and self._remember(row):
+            key = row.key.decode(errors="replace")
+            raise InvalidRequest(
+                f"the key {key!r:.200} is not unique, so this row would replace an earlier one; "
+                f"pass --keep-last, or start again without --skip: {self._key_hint}"
+            )
         return row
 
     def _respell(self, source: Source, record: Record) -> Record:
@@ -232,16 +237,10 @@ class RowReader:
     def _apply_options(self, row: Row) -> Row:
         return row._replace(expiries_ms=(), ttl=None) if self._options.ignore_ttl else row
 
-    def _track_key(self, row: Row) -> None:
-        fingerprint = hash((row.key, row.sort_key))
-        if fingerprint in self._seen:
-            if self._key != self._options.key:  # the key field was guessed, and wrongly
-                key = row.key.decode(errors="replace")
-                problem = f"`{self._key}` {key!r} is not unique"
-                raise InvalidRequest(f"{problem}; start again without --skip and {_KEY_HINT}")
-            self.repeated += 1
-        elif len(self._seen) < TRACKED_KEYS_MAX:
-            self._seen.add(fingerprint)
+    def _remember(self, row: Row) -> bool:
+        """Return whether an earlier row had this key, and was another record."""
+        is_guessed = self._key != self._options.key  # even an equal row then shows a wrong guess
+        return self._seen.add((row.key, row.sort_key), self._count if is_guessed else row)
 
 
 def _list_files(path: Path) -> list[tuple[DataFile, FolderColumns]]:

@@ -66,10 +66,13 @@ async def export_items(
                         warn(file, error.message)
             await write(rows)
             progress.add(len(rows))
-    if malformed:
-        warn(file, f"malformed items left out: {malformed:,}; `dynamo scan` shows them")
     if can_resume(file):
         _order_path(file).unlink(missing_ok=True)
+    if malformed:
+        raise InvalidRequest(
+            f"{file} is incomplete; malformed items left out: {malformed:,}. `dynamo scan` shows "
+            "them; replace or delete them, and export again"
+        )
 
 
 class ItemWriter:

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -16,6 +17,7 @@ from dynamo.transactions.dynamodb.definition import TableDefinition
 from dynamo.transactions.dynamodb.stored_items import ItemCheck
 from dynamo.transactions.dynamodb.values import item_size
 from dynamo_client import Record
+from dynamo_client.transfer.seen_keys import SeenKeys
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
 
@@ -25,8 +27,6 @@ BATCH_BYTES, BATCH_S = 256 << 10, 2.0
 """Items that are parsed at once. An import can be cancelled only between two batches."""
 PROBLEMS_MAX = 20
 """The check stops after this many."""
-TRACKED_KEYS_MAX = 2_000_000
-"""Keys remembered to find repeats, at about 110 bytes each. Repeats of later keys go unnoticed."""
 
 
 class ImportedItem(NamedTuple):
@@ -128,7 +128,13 @@ def read_json_entries(
 
 def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[InputError]:
     """Read everything, and return the first problems that would prevent an exact import."""
-    check = _build_check(table)
+    with closing(SeenKeys()) as seen:
+        return _check_files(files, _build_check(table, seen))
+
+
+def _check_files(
+    files: Sequence[DataFile], check: Callable[[ImportedItem], None]
+) -> list[InputError]:
     problems: list[InputError] = []
     for file in files:
         try:
@@ -144,21 +150,17 @@ def find_problems(files: Sequence[DataFile], table: TableDefinition) -> list[Inp
     return problems[:PROBLEMS_MAX]
 
 
-def _build_check(table: TableDefinition) -> Callable[[ImportedItem], None]:
+def _build_check(table: TableDefinition, seen: SeenKeys) -> Callable[[ImportedItem], None]:
     item_check = ItemCheck(table)
-    digests: dict[int, int] = {}
 
     def check(entry: ImportedItem) -> None:
         key, sort_key, item = entry.parse(item_check.build_record)
-        key_hash = hash((key, sort_key))
-        digest = hash(frozenset((name, encode_json(value)) for name, value in item.items()))
-        if digests.get(key_hash, digest) != digest:
+        content = frozenset((name, encode_json(value)) for name, value in item.items())
+        if seen.add((key, sort_key), content):
             shown = encode_json(item_check.schema.extract_key(item)).decode()[:200]
             raise entry.build_error(
                 f"an earlier, different item has the key {shown}; "
                 "check that the table has the source's partition key and sort key"
             )
-        if len(digests) < TRACKED_KEYS_MAX:
-            digests[key_hash] = digest
 
     return check

@@ -115,7 +115,6 @@ DDB_OTHER_LIMITS = {
     "dynamo.transactions.dynamodb.limits:TAGS_MAX": "tags of a DynamoDB table",
     "dynamo_ddb.http.dense_json:_LEVELS_MAX": "nesting of a request",
     "dynamo_ddb.migration.reader:PROBLEMS_MAX": "problems that an import reports",
-    "dynamo_ddb.migration.reader:TRACKED_KEYS_MAX": "keys that an import checks for repeats",
     "dynamo_ddb.shapes.model:ECHOED_CHARS_MAX": "text of an error message",
     "dynamo_ddb.shapes.model:ENTRIES_MAX": "entries of a list or map parameter",
     "dynamo_ddb.shapes.model:VIOLATIONS_MAX": "violations in an error message",

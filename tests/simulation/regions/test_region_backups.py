@@ -310,9 +310,7 @@ def test_a_region_that_lags_is_read_over_the_wan(tmp_path: Path, pages: Pages) -
 
 
 @pytest.mark.long
-def test_export_and_import_work_from_another_region(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_export_and_import_work_from_another_region(tmp_path: Path) -> None:
     async def scenario(simulation: RegionSimulation, eu: Database) -> None:
         await fill(eu)
         await create_orders(eu, "orders", dict(MAJORITY))
@@ -325,7 +323,6 @@ def test_export_and_import_work_from_another_region(
             assert await backups.export_table(ap, name, file) == count
             assert await backups.import_table(ap, name, file) == count
         assert await backups.export_table(ap, "document", tmp_path / "document.jsonl") == 1
-        assert "without their ttl" not in caplog.text
         await check(ap)
 
     simulate(scenario)

@@ -102,6 +102,9 @@ def import_(
     skip_totals: Annotated[
         bool, typer.Option("--skip-totals", help="Leave out rows that may hold totals or units.")
     ] = False,
+    keep_last: Annotated[
+        bool, typer.Option("--keep-last", help="Of different rows with one key, keep the last.")
+    ] = False,
     rows: Annotated[
         str | None,
         typer.Option(
@@ -132,6 +135,7 @@ def import_(
             dry_run=dry_run,
             skip_totals=skip_totals,
             types=parse_type_options(types or ()),
+            keep_last=keep_last,
         )
         if file == STDIO:
             open_stdin("lines of JSON")

@@ -216,13 +216,13 @@ def test_null_means_null_only_from_an_early_duckdb(
     tmp_path: Path, writer: str, values: list[Any]
 ) -> None:
     for folder in "n=1", "n=NULL":
-        file = write(tmp_path / folder / "f.parquet", name=["a"])
+        file = write(tmp_path / folder / "f.parquet", name=[folder])
         data, old = file.read_bytes(), pyarrow.parquet.read_metadata(file).created_by
         footer_bytes = int.from_bytes(data[-8:-4], "little") + len(writer) - len(old)
         data = data[:-8].replace(*(bytes([len(each)]) + each.encode() for each in (old, writer)))
         file.write_bytes(data + footer_bytes.to_bytes(4, "little") + b"PAR1")
     assert [row["n"] for row in read(tmp_path)] == values
-    assert read(file) == [{"name": "a", "n": values[1]}]
+    assert read(file) == [{"name": "n=NULL", "n": values[1]}]
 
 
 def test_pandas_null_partitions(tmp_path: Path) -> None:

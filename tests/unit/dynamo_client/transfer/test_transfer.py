@@ -18,7 +18,7 @@ import pytest
 from fakes.cluster import FakeCluster, fake_cluster, reply, silent
 
 from dynamo.codecs.json_view import format_value
-from dynamo.errors import InvalidRequest
+from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED
 from dynamo.messages.query import collect_expiries
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
@@ -79,14 +79,24 @@ async def test_parquet_columns(db: Database, file: Path) -> None:
         await import_table(db, "cart", file)
 
 
-async def test_the_last_repeat_wins(
-    db: Database, file: Path, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("in_memory", [0, 100])
+@pytest.mark.parametrize("options", [{}, {"skip": 2}, {"skip_invalid": True}, {"dry_run": True}])
+async def test_a_row_does_not_replace_another_of_the_file(
+    db: Database, file: Path, monkeypatch: pytest.MonkeyPatch, options: Any, in_memory: int
 ) -> None:
+    monkeypatch.setattr("dynamo_client.transfer.seen_keys.KEYS_IN_MEMORY_MAX", in_memory)
+    write(file, "user,order", "ann,tea", "bob,jam", "bob,jam", "ann,ham")
+    with pytest.raises(InvalidRequest, match=r"line 5: .*'ann' is not unique.*--keep-last"):
+        await import_table(db, "cart", file, key="user", **options)
+    assert (await db.table("cart").get("ann")).values in ([], [{"user": "ann", "order": "tea"}])
+    assert await import_table(db, "cart", file, key="user", sort_key="order") == 4
+
+
+async def test_the_last_repeat_wins_on_request(db: Database, file: Path) -> None:
     write(file, *[{"key": "k", "value": number} for number in range(150)])
     for table in (db.table("cart"), db.table("session"), db.strong("ledger")):
-        await import_table(db, table.name, file)
+        await import_table(db, table.name, file, keep_last=True)
         assert (await table.get("k")).value == 149
-    assert "same key: 149" in caplog.text
 
 
 async def test_own_records(db: Database, file: Path) -> None:
@@ -212,11 +222,10 @@ async def test_an_item_is_read_again_only_if_its_page_lacks_the_expiry(
 @pytest.mark.parametrize(
     ("name", "kind"), [("cart", REPLICA_GET), ("ledger", ACCEPTOR_STATE_REQUEST)]
 )
-async def test_unreadable_expiries_are_reported(
+async def test_no_item_is_exported_without_its_expiry(
     cluster: FakeCluster,
     db: Database,
     file: Path,
-    caplog: pytest.LogCaptureFixture,
     name: str,
     kind: int,
     monkeypatch: pytest.MonkeyPatch,
@@ -225,8 +234,12 @@ async def test_unreadable_expiries_are_reported(
     await import_table(db, name, write(file, {"key": "k", "value": 1, "ttl": "1h"}))
     for node in cluster.nodes.values():
         node.rule(kind, reply(REPLICA_REFUSED, "rebuilding"))
-    assert await export_table(db, name, file.with_name("out")) == 1
-    assert "without their ttl" in caplog.text
+    with pytest.raises(Unavailable, match="expiry could not be read"):
+        await export_table(db, name, file.with_name("out"))
+    assert not file.with_name("out").exists()
+    monkeypatch.undo()
+    assert await export_table(db, name, file.with_name("out"), resume=True) == 1
+    assert read_expiries(file.with_name("out"))[1] != NEVER
 
 
 @pytest.mark.parametrize("text", ["=1+1", "@x", "-1", "\t=1", "007", "1E5", "SEPT2", "true", "'a"])

@@ -117,10 +117,10 @@ def test_exports_leave_them_out_and_say_so(
     table: str,
     bucket: FakeS3,
     tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    sync_backups.export_table(db, table, str(file := tmp_path / "items.jsonl"))
-    assert f"malformed items left out: {len(MALFORMED)}" in caplog.text
+    file = tmp_path / "items.jsonl"
+    with pytest.raises(InvalidRequest, match=f"malformed items left out: {len(MALFORMED)}"):
+        sync_backups.export_table(db, table, file)
     set_recovery(ddb, table)
     summary = export(ddb, table)["ExportManifest"]
     set_recovery(ddb, table, False)
