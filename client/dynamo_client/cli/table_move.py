@@ -152,7 +152,8 @@ def _build_target(
     try:
         regions = parse_regions(f"tables.{name}.regions", changes["regions"])
         check_table_regions(name, regions, holders)
-        return TableConfig(**settings | derive_quorums(current, {**changes, "regions": regions}))
+        settings |= derive_quorums(current, {**changes, "regions": regions})
+        return TableConfig(**settings)
     except ConfigError as error:
         raise InvalidRequest(str(error)) from error
     except TypeError:
