@@ -17,6 +17,7 @@ from dynamo.toolkit.inputs.parquet_files import read_parquet
 from dynamo.toolkit.inputs.parquet_folders import FolderColumns, find_folder_columns, list_parts
 from dynamo.toolkit.inputs.parquet_probe import RowProbe
 from dynamo.toolkit.inputs.records import Record, find_field, list_fields, respell_fields
+from dynamo.toolkit.inputs.seen_keys import SeenKeys
 from dynamo.toolkit.inputs.source import Source, open_source
 from dynamo.toolkit.inputs.tables import MissingColumns, read_table
 from dynamo.toolkit.inputs.totals import screen_totals
@@ -29,7 +30,6 @@ from dynamo_client.transfer.held_rows import hold_rows
 from dynamo_client.transfer.key_fields import find_value, read_key
 from dynamo_client.transfer.parquet_format import parse_columns
 from dynamo_client.transfer.rows import FIELDS, Row, encode_field, parse_key, parse_record
-from dynamo_client.transfer.seen_keys import SeenKeys
 
 _DEFAULT_KEYS = ("id", "_id")
 _INVALID_ROWS_SHOWN = 100

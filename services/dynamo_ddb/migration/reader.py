@@ -11,13 +11,13 @@ from typing import NamedTuple, TypeVar
 from dynamo.toolkit.inputs.dynamodb import CURSOR_FIELDS, DataFile, extract_items, list_data_files
 from dynamo.toolkit.inputs.errors import InputError, warn
 from dynamo.toolkit.inputs.json_files import read_objects
+from dynamo.toolkit.inputs.seen_keys import SeenKeys
 from dynamo.toolkit.inputs.sizes import GapMeter
 from dynamo.toolkit.inputs.source import Source
 from dynamo.transactions.dynamodb.definition import TableDefinition
 from dynamo.transactions.dynamodb.stored_items import ItemCheck
 from dynamo.transactions.dynamodb.values import item_size
 from dynamo_client import Record
-from dynamo_client.transfer.seen_keys import SeenKeys
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
 

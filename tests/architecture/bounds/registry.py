@@ -921,7 +921,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.toolkit.inputs.yaml_files:VALUES_MAX": "a YAML file",
     "dynamo.toolkit.inputs.yaml_files:DEPTH_MAX": "nesting of a YAML file",
     "dynamo.toolkit.inputs.yaml_files:ALIAS_VALUES_MAX": "alias expansion in a YAML file",
-    "dynamo_client.transfer.seen_keys:KEYS_IN_MEMORY_MAX": "duplicate detection in an import",
+    "dynamo.toolkit.inputs.seen_keys:KEYS_IN_MEMORY_MAX": "duplicate detection in an import",
     **ARCHIVE_OTHER_LIMITS,
     **SECURITY_OTHER_LIMITS,
     **DDB_OTHER_LIMITS,

@@ -84,7 +84,7 @@ async def test_parquet_columns(db: Database, file: Path) -> None:
 async def test_a_row_does_not_replace_another_of_the_file(
     db: Database, file: Path, monkeypatch: pytest.MonkeyPatch, options: Any, in_memory: int
 ) -> None:
-    monkeypatch.setattr("dynamo_client.transfer.seen_keys.KEYS_IN_MEMORY_MAX", in_memory)
+    monkeypatch.setattr("dynamo.toolkit.inputs.seen_keys.KEYS_IN_MEMORY_MAX", in_memory)
     write(file, "user,order", "ann,tea", "bob,jam", "bob,jam", "ann,ham")
     with pytest.raises(InvalidRequest, match=r"line 5: .*'ann' is not unique.*--keep-last"):
         await import_table(db, "cart", file, key="user", **options)
