@@ -12,6 +12,7 @@ stays expired.
 
 import os
 import pickle
+import re
 import time
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -51,6 +52,15 @@ READABLE_KEY_LENGTH = 250
 """Longer keys are hashed. 250 characters always fit the store's 1 KiB."""
 CONTENTION_TIMEOUT_S = 5.0
 INCR_RESTARTS = 3
+
+_UNREADABLE = re.compile(
+    r"[\x00-\x1f\x7f-\xa0\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u1680\u180e"
+    r"\u2000-\u200f\u2028-\u202f\u205f-\u2064\u2066-\u206f\u3000\ud800-\uf8ff\ufeff\ufff9-\uffff"
+    r"\U000110bd\U000110cd\U00013430-\U0001343f\U0001bca0-\U0001bca3\U0001d173-\U0001d17a"
+    r"\U000e0001\U000e0020-\U000e007f\U000f0000-\U0010ffff]"
+)
+"""A key with a control, separator, surrogate or private character is hashed. The list must never
+change, because all workers must agree on it; `str.isprintable` varies with Python's version."""
 
 _INTEGER_HEADER = pickle.LONG1 + b"\x08"
 _INTEGER_OFFSET = 10
@@ -181,7 +191,8 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
 
     def _build_key(self, key: str, version: int | None) -> str:
         full: str = self.make_and_validate_key(key, version=version)
-        return full if len(full) <= READABLE_KEY_LENGTH and full.isprintable() else hash_key(full)
+        is_readable = len(full) <= READABLE_KEY_LENGTH and not _UNREADABLE.search(full)
+        return full if is_readable else hash_key(full)
 
     def _find_expiry(self, timeout: Any) -> tuple[float, Ttl]:
         """Return the expiry to store and the item's TTL. None would shift an integer's offset."""

@@ -211,3 +211,14 @@ def test_bulk_calls_have_async_forms():
     assert asyncio.run(cache.aset_many({"kept": 1, "deleted": 2})) == []
     asyncio.run(cache.adelete_many(["deleted", "missing"]))
     assert asyncio.run(cache.aget_many(["kept", "deleted"])) == {"kept": 1}
+
+
+@pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")
+def test_stored_keys_do_not_depend_on_the_unicode_version(url):
+    # Unicode 16 and 17 added the first two, and the third is still unassigned.
+    readable = ["\U0001fae9", "\U0001faea", "\U00050000", "café 茶"]
+    hashed = ["\n", "\xa0", "\u200d", "\ud800", "\ue000", "x" * 250]
+    backend = DynamoCache(url, {"OPTIONS": {"TABLE": "unicode_keys"}})
+    backend.set_many(dict.fromkeys(readable + hashed, 1))
+    expected = {f":1:{key}" for key in readable} | {tables.hash_key(f":1:{key}") for key in hashed}
+    assert set(tables.open_mapping(url, "unicode_keys")) == expected
