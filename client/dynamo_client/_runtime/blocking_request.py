@@ -17,7 +17,7 @@ from dynamo_client.errors import Closed
 
 WAS_CLOSED: Final = "the database was closed; connect again"
 
-_swap_task: Final[Any] = vars(asyncio.tasks)["_swap_current_task"]
+swap_task: Final[Any] = vars(asyncio.tasks)["_swap_current_task"]
 """A thread has one current task, which may be the application's."""
 
 
@@ -47,7 +47,7 @@ class BlockingRequest:
         """Run to the next `await`. A DynamoError is a result, and any other error propagates."""
         outer_task = asyncio.current_task(loop)
         try:
-            _swap_task(loop, self)
+            swap_task(loop, self)
             if self._must_cancel:
                 self._must_cancel = False
                 self._awaited = self._context.run(self._coroutine.throw, asyncio.CancelledError())
@@ -60,7 +60,7 @@ class BlockingRequest:
         except DynamoError as error:
             self._error, self.is_done = error, True
         finally:
-            _swap_task(loop, outer_task)
+            swap_task(loop, outer_task)
 
     def start_task(self) -> None:
         """Run the coroutine as a task instead of stepping it."""

@@ -10,10 +10,11 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple
 
 from dynamo.toolkit.process.real_time import RealTimeLoop
 from dynamo.wire.sigpipe import NO_SIGNAL
+from dynamo_client._runtime.blocking_request import swap_task
 
 Events = list[tuple[selectors.SelectorKey, int]]
 
@@ -87,31 +88,48 @@ class SelectorProxy(selectors.BaseSelector):
         self._selector.close()
 
 
-class _GreenSelector(SelectorProxy):
-    """Hides the loop from other greenlets.
+class _AsyncioState(NamedTuple):
+    """What asyncio records for each OS thread, and so shares among greenlets."""
 
-    asyncio records the running loop per OS thread. Left in place, it would stop a second client
-    from starting and make the application's code appear to run inside an event loop.
+    loop: Any = None
+    task: Any = None
+    generator_hooks: tuple[Any, ...] = None, None
+
+
+def _swap_state(new: _AsyncioState) -> _AsyncioState:
+    """Install a state in this OS thread, and return the previous one."""
+    loop = asyncio._get_running_loop()
+    hooks = sys.get_asyncgen_hooks()
+    stand_in: Any = object()  # asyncio swaps only the task of a running loop, and there may be none
+    asyncio._set_running_loop(stand_in)
+    task = swap_task(stand_in, new.task)
+    asyncio._set_running_loop(new.loop)
+    sys.set_asyncgen_hooks(*new.generator_hooks)
+    return _AsyncioState(loop, task, hooks)
+
+
+class _GreenSelector(SelectorProxy):
+    """Hides the loop from other greenlets, and their asyncio state from the loop.
+
+    Otherwise the application's code would appear to run inside the client's loop, and no task of
+    the client could run while one of the application's waits in a patched call.
     """
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         super().__init__(selector)
         self._pid = os.getpid()
-        self._outer_loop = asyncio._get_running_loop()
-        asyncio._set_running_loop(None)
+        self._outer_state = _swap_state(_AsyncioState())
 
     def select(self, timeout: float | None = None) -> Events:
-        own_loop = asyncio._get_running_loop()
-        asyncio._set_running_loop(self._outer_loop)
+        own_state = _swap_state(self._outer_state)
         try:
             ready = self._selector.select(timeout)
             if self._pid != os.getpid():
                 threading.Event().wait()  # unlike a thread, a greenlet survives a fork: park it
             return ready
         finally:
-            self._outer_loop = asyncio._get_running_loop()
-            asyncio._set_running_loop(own_loop)
+            self._outer_state = _swap_state(own_state)
 
     def close(self) -> None:
         super().close()
-        asyncio._set_running_loop(self._outer_loop)
+        _swap_state(self._outer_state)

@@ -119,13 +119,18 @@ def pool(start_method: str) -> None:
         assert expect(Conflict, lambda: workers.apply(book, (client, KEY))).item.value == "taken"
 
 
-def green(library_name: str) -> None:
+def patch(library_name: str) -> Any:
     os.environ["EVENTLET_NO_GREENDNS"] = "yes"  # resolve localhost without a name server
     library = import_module(library_name)
     if library_name == "gevent":
         import_module("gevent.monkey").patch_all()
     else:
         library.monkey_patch()
+    return library
+
+
+def green(library_name: str) -> None:
+    library = patch(library_name)
     by_name = SEEDS.replace("127.0.0.1", "localhost")
     tables = [sync.Client(seeds, **OPTIONS).strong("ledger") for seeds in (SEEDS, by_name)]
     key = f"green {KEY}"
@@ -154,6 +159,42 @@ def green(library_name: str) -> None:
         next(tables[0].watch())
         raise AssertionError("nothing was written")
     sync_fork()
+
+
+def green_beside_asyncio(library_name: str) -> None:
+    library = patch(library_name)
+    table = sync.Client(SEEDS, **OPTIONS).strong("ledger")
+    is_waiting = threading.Event()
+    may_return = threading.Event()
+
+    def get_state() -> tuple[object, ...]:
+        return asyncio.get_running_loop(), asyncio.current_task(), sys.get_asyncgen_hooks()
+
+    async def call_inside() -> None:
+        before = get_state()
+        table.put(KEY, "tea")  # it connects here, and stays connected
+        with sync.connect(SEEDS, **OPTIONS) as db:
+            assert db.strong("ledger").get(KEY).value == "tea"
+        assert get_state() == before
+        await asyncio.sleep(0.01)
+
+    async def wait_beside() -> None:
+        is_waiting.set()
+        may_return.wait()
+
+    with library.Timeout(40):
+        asyncio.run(call_inside())
+        assert sys.get_asyncgen_hooks() == (None, None)
+        other = threading.Thread(target=asyncio.run, args=[wait_beside()])
+        other.start()
+        is_waiting.wait()
+        with table.lock(f"lock {KEY}", ttl="3s"):
+            assert table.get(KEY).value == "tea"
+            expiry = table.expires_at(f"lock {KEY}")
+            while table.expires_at(f"lock {KEY}") == expiry:  # until a task has renewed the lease
+                library.sleep(0.1)
+        may_return.set()
+        other.join()
 
 
 def interpreter_exit() -> None:

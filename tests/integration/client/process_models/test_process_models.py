@@ -48,6 +48,8 @@ def build_environment(seeds: str) -> dict[str, str]:
         pytest.param("pool forkserver", "", marks=pytest.mark.long),
         ("green gevent", ""),
         ("green eventlet", ""),
+        ("green_beside_asyncio gevent", ""),
+        ("green_beside_asyncio eventlet", ""),
         ("interpreter_exit", "atexit\nclosed"),
     ],
 )
