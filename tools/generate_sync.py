@@ -169,7 +169,9 @@ def _render_wrapper(function: Function, target: Target) -> str:
         call = f"{class_name}(self._connector.connection(), {call})"
     elif class_name in CRDTS or class_name in SYNC_NAMES:
         returns = SYNC_NAMES.get(class_name, returns)
-        call = f"{SYNC_NAMES.get(class_name, class_name)}(self._connector, lambda: {call})"
+        path = f"{target.delegate.removeprefix('self.')}.{function.name}"
+        create = f'partial(call_method, self, "{path}", {_forward_arguments(function.args)})'
+        call = f"{SYNC_NAMES.get(class_name, class_name)}(self._connector, {create})"
     if target.delegate == "self._table" and class_name in LATE_IMPORTS:
         names = f"{class_name}, unwrap_leases" if class_name == "Group" else class_name
         preamble = f"from dynamo_client.sync.{LATE_IMPORTS[class_name]} import {names}\n\n"

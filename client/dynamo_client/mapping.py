@@ -18,6 +18,7 @@ from dynamo.model.keys import partition_of_key
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
@@ -301,6 +302,8 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
                 raise
         return await call(current)
 
+    __reduce__ = refuse_pickling
+
     def __repr__(self) -> str:
         return f"TableMapping({self.name!r})"
 
@@ -313,6 +316,9 @@ class LazyMapping(TableMapping[V, MaybeV]):
 
     async def _find(self) -> StrongTable | None:
         return await self._find_table()
+
+    def __reduce__(self) -> tuple[object, ...]:  # type: ignore[override]
+        return LazyMapping, (self.name, self._open_table, self._find_table)
 
 
 def check_key(key: object) -> str:

@@ -84,6 +84,7 @@ from dynamo_client._requests.ttl import (
 )
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
@@ -1208,6 +1209,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         self, payload: bytes | None, version: int, expires_ms: int = NOT_REPORTED
     ) -> StrongItem:
         return _decode_item(self.codec, payload, version, expires_ms)
+
+    __reduce__ = refuse_pickling
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"

@@ -45,6 +45,7 @@ from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms, parse_ttl_ms
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
@@ -1022,6 +1023,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Return an absolute time limit, for an operation with several steps."""
         time_limit = self._time_limit(timeout_ms)
         return TimeLimit(0.0, self._operations.deadline_ms(time_limit.timeout_ms))
+
+    __reduce__ = refuse_pickling
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"

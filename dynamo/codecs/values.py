@@ -1,5 +1,6 @@
 """Value serialization: msgpack (the default), JSON or raw bytes."""
 
+import copyreg
 import json
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -133,3 +134,17 @@ RAW: Final = Codec("raw", _encode_raw, bytes)
 """Bytes, untouched."""
 
 CODECS = {codec.name: codec for codec in (MSGPACK, JSON, RAW)}
+
+
+def _get_builtin_codec(name: str) -> Codec:
+    return CODECS[name]
+
+
+def _reduce_codec(codec: Codec) -> tuple[Any, ...]:
+    """Pickle a built-in codec by name, because callers recognize it by its identity."""
+    if codec is CODECS.get(codec.name):
+        return _get_builtin_codec, (codec.name,)
+    return Codec, tuple(codec)
+
+
+copyreg.pickle(Codec, _reduce_codec)

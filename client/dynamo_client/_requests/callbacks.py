@@ -5,6 +5,7 @@ client awaits it, and the blocking client refuses it.
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from traceback import walk_tb
 from typing import Any, cast
@@ -27,21 +28,20 @@ def require_blocking[F: Callable[..., Any] | None](name: str, fn: F) -> F:
         raise InvalidRequest(f"{name} must be a function, not {fn!r:.100}")
     if iscoroutinefunction(fn):
         raise _build_refusal(name)
+    return cast(F, partial(_call_blocking, name, fn))
 
-    def call(argument: Any) -> Any:
-        result = fn(argument)
-        if isawaitable(result):
-            _discard(result)
-            raise _build_refusal(name)
-        return result
 
-    return cast(F, call)
+def _call_blocking(name: str, fn: Callable[[Any], Any], argument: Any) -> Any:
+    result = fn(argument)
+    if isawaitable(result):
+        _discard(result)
+        raise _build_refusal(name)
+    return result
 
 
 def is_from_callback(error: BaseException) -> bool:
     """Return whether a function from `require_blocking` raised the error, as it is allowed to."""
-    names = [frame.f_code.co_qualname for frame, _ in walk_tb(error.__traceback__)]
-    return "require_blocking.<locals>.call" in names
+    return any(frame.f_code is _call_blocking.__code__ for frame, _ in walk_tb(error.__traceback__))
 
 
 def _unchanged(value: Any) -> Any:

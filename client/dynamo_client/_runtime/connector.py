@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from dynamo.errors import InvalidRequest, Unavailable
@@ -73,6 +74,17 @@ class Connector:
                 self._connections.pop(key, None)
                 connection.close()
 
+    def has_same_seeds(self, other: Connector) -> bool:
+        """Return whether both were given the same addresses, or the same embedded store."""
+        ours = self._latest
+        theirs = other._latest
+        return ours._seeds == theirs._seeds and repr(ours._embedded) == repr(theirs._embedded)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """The copy connects on first use, and continues the session if there is one."""
+        recreate = partial(Connector, self._latest.clone(), is_lazy=True)
+        return recreate, (), {"refusal": self.refusal}
+
     def _open(self, key: tuple[Owner, int]) -> LoopThread:
         connection = self._connections.get(key) or self._start(key)
         try:
@@ -124,6 +136,9 @@ class PerConnection[T]:
         """Return the object created last, if any, without connecting."""
         return cast("T | None", self._cached[3][1])
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return PerConnection, (self._connector, self._create)
+
     def _rebind(self) -> tuple[LoopThread, T]:
         _, _, before, (bound, value) = self._cached
         connection = self._connector.connection()
@@ -158,19 +173,21 @@ def bind_table[T](
 
     With `is_strong`, the missing table of a mapping that the client has opened is created.
     """
+    return PerConnection(connector, partial(_open_table, name, open_table, is_strong=is_strong))
 
-    def create(connection: LoopThread) -> T:
-        connection.check()
-        database = connection.database
-        if is_strong and database._is_deferred(name):
-            connection.wait(lambda: database._create_deferred(name))
-        if name not in database.view().by_name:
-            connection.wait(lambda: database._require_existing(name))
-        try:
-            return open_table(database)
-        except InvalidRequest:  # the table may just have been replaced by one of another kind
-            with suppress(Unavailable):
-                connection.wait(database.tables)
+
+def _open_table[T](
+    name: str, open_table: Callable[[Database], T], connection: LoopThread, *, is_strong: bool
+) -> T:
+    connection.check()
+    database = connection.database
+    if is_strong and database._is_deferred(name):
+        connection.wait(lambda: database._create_deferred(name))
+    if name not in database.view().by_name:
+        connection.wait(lambda: database._require_existing(name))
+    try:
         return open_table(database)
-
-    return PerConnection(connector, create)
+    except InvalidRequest:  # the table may just have been replaced by one of another kind
+        with suppress(Unavailable):
+            connection.wait(database.tables)
+    return open_table(database)

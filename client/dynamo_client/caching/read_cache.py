@@ -61,6 +61,10 @@ class ReadCache:
         """The size of the keys and encoded values, plus 700 bytes per item."""
         return sum(entries.size_bytes for entries in list(self._entries.values()))
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Another process gets an empty cache with the same limits."""
+        return ReadCache, (timedelta(milliseconds=self._max_age_ms), self._max_bytes)
+
     def __repr__(self) -> str:
         return f"ReadCache(hits={self.hits}, misses={self.misses}, size_bytes={self.size_bytes})"
 

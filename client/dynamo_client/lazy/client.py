@@ -126,37 +126,40 @@ class Client:
         cache: ReadCache | None = None,
     ) -> LazyTable[Any, Any]:
         """Return a table without connecting. Its requests raise UnknownTable for a wrong name."""
-
-        async def resolve() -> Table[Any, Any]:
-            database = await self._resolve()
-            await database._require_existing(name)
-            return database.table(name, codec, strict=strict, merge=merge, cache=cache)
-
+        resolve = partial(self._open_table, name, codec, strict=strict, merge=merge, cache=cache)
         return LazyTable(name, codec or self._codec, resolve)
 
     def strong(
         self, name: str, codec: Codec[V, MaybeV] | None = None, *, cache: ReadCache | None = None
     ) -> LazyStrongTable[V, MaybeV]:
         """Return a strong table without connecting, like `table`."""
-
-        async def resolve() -> StrongTable:
-            database = await self._resolve()
-            await database.require_table(name)
-            return database.strong(name, codec, cache=cache)
-
+        resolve = partial(self._open_strong, name, codec, cache)
         return LazyStrongTable(name, codec or self._codec, resolve)
 
     def mapping(self, name: str, codec: Codec[V, MaybeV] | None = None) -> TableMapping[V, MaybeV]:
         """Return a strong table as plain values under str keys, without connecting."""
-
-        async def open_table() -> StrongTable:
-            return await (await self._resolve())._open_or_create_strong(name, codec)
-
-        async def find_table() -> StrongTable | None:
-            return await (await self._resolve())._find_strong(name, codec)
-
         self._template._defer(name)
-        return LazyMapping(name, open_table, find_table)
+        return LazyMapping(
+            name,
+            open_table=partial(self._open_or_create_strong, name, codec),
+            find_table=partial(self._find_strong, name, codec),
+        )
+
+    async def _open_table(self, name: str, codec: Codec | None, **options: Any) -> Table[Any, Any]:
+        database = await self._resolve()
+        await database._require_existing(name)
+        table: Table[Any, Any] = database.table(name, codec, **options)
+        return table
+
+    async def _open_strong(
+        self, name: str, codec: Codec | None, cache: ReadCache | None
+    ) -> StrongTable:
+        database = await self._resolve()
+        await database.require_table(name)
+        return database.strong(name, codec, cache=cache)
+
+    _open_or_create_strong = forward(Database._open_or_create_strong)
+    _find_strong = forward(Database._find_strong)
 
     @property
     def transactions(self) -> "lazy.LazyTransactions":

@@ -2,13 +2,14 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import wraps
+from functools import partial, wraps
 from inspect import signature
 from typing import Any, Concatenate, Generic, Self, Unpack
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
 from dynamo.crdt.entries import Change
 from dynamo_client._requests.document import Document, DocumentAccess, Options
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.lazy.locks import LazyLock
@@ -198,17 +199,18 @@ class LazyStrongTable(_LazyTableBase[StrongTable[V, MaybeV], StrongChange[V]], G
 
     def with_codec(self, codec: Codec[W, MaybeW]) -> LazyStrongTable[W, MaybeW]:
         """Return the same table with another codec."""
-
-        async def resolve() -> StrongTable[W, MaybeW]:
-            return (await self._resolve()).with_codec(codec)
-
         kind: Any = type(self)
-        table: LazyStrongTable[W, MaybeW] = kind(self.name, codec, resolve)
+        table: LazyStrongTable[W, MaybeW] = kind(self.name, codec, partial(self._recode, codec))
         return table
+
+    async def _recode(self, codec: Codec) -> StrongTable:
+        return (await self._resolve()).with_codec(codec)
 
 
 class DeferredStrongTable(LazyStrongTable[Any, Any]):
     """Stands in for the `StrongTable` of a new mapping, which its first request creates."""
+
+    __reduce__ = refuse_pickling
 
     def group(self, *args: Any, **kwargs: Any) -> Any:
         """Return a member of a consumer group, like `StrongTable.group`."""

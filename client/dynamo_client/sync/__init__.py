@@ -12,7 +12,7 @@ opens its tables without connecting, so they can be created at import time.
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
-from functools import partial
+from operator import methodcaller
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
@@ -388,7 +388,7 @@ class Database:
         table: PerConnection[Any] = bind_table(
             self._connector,
             name,
-            lambda db: db.table(name, codec, strict=strict, merge=merge, cache=cache),
+            methodcaller("table", name, codec, strict=strict, merge=merge, cache=cache),
         )
         return Table(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
@@ -405,7 +405,7 @@ class Database:
         `cache`: a `ReadCache` that serves `get` and `batch_get`, which are then not linearizable.
         """
         table = bind_table(
-            self._connector, name, lambda db: db._open_strong(name, codec, cache), is_strong=True
+            self._connector, name, methodcaller("_open_strong", name, codec, cache), is_strong=True
         )
         return StrongTable(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
@@ -741,7 +741,6 @@ class Client(Database):
         template = asynchronous.connect(*seeds, **options, session=False)
         super().__init__(template)
         self._connector = Connector(template, is_lazy=True)
-        self._recreate = partial(type(self), *seeds, **options)
 
     def __enter__(self) -> Self:
         self._connector.enter()
@@ -750,6 +749,3 @@ class Client(Database):
     def close(self) -> None:
         """Close this process's connection. A later request connects again."""
         self._connector.close()
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._recreate, ()

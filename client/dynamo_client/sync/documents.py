@@ -2,12 +2,18 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Self
 
 from dynamo.codecs.codec import V
 from dynamo_client import documents
 from dynamo_client._requests.document import ChangeBuffer, Document
 from dynamo_client._runtime.connector import Connector, PerConnection
+from dynamo_client._runtime.pickling import call_method
+
+
+def _create_part[PartT](create: Callable[[], PartT], _connection: object) -> PartT:
+    return create()
 
 
 class Part[PartT: documents.Part]:
@@ -15,7 +21,7 @@ class Part[PartT: documents.Part]:
 
     def __init__(self, connector: Connector, create: Callable[[], PartT]) -> None:
         self._connector = connector
-        self._binding = PerConnection(connector, lambda _: create())
+        self._binding = PerConnection(connector, partial(_create_part, create))
 
     @property
     def _part(self) -> PartT:
@@ -150,31 +156,31 @@ class Map(Part[documents.Map[V]]):
 
     def counter(self, name: str) -> Counter:
         """Return a counter field."""
-        return Counter(self._connector, lambda: self._part.counter(name))
+        return Counter(self._connector, partial(call_method, self, "_part.counter", name))
 
     def set(self, name: str) -> Set[V]:
         """Return a set field."""
-        return Set(self._connector, lambda: self._part.set(name))
+        return Set(self._connector, partial(call_method, self, "_part.set", name))
 
     def register(self, name: str) -> Register[V]:
         """Return a last-writer-wins field."""
-        return Register(self._connector, lambda: self._part.register(name))
+        return Register(self._connector, partial(call_method, self, "_part.register", name))
 
     def flag(self, name: str) -> Flag:
         """Return a boolean field."""
-        return Flag(self._connector, lambda: self._part.flag(name))
+        return Flag(self._connector, partial(call_method, self, "_part.flag", name))
 
     def maximum(self, name: str) -> Extreme:
         """Return a field that keeps the largest number."""
-        return Extreme(self._connector, lambda: self._part.maximum(name))
+        return Extreme(self._connector, partial(call_method, self, "_part.maximum", name))
 
     def minimum(self, name: str) -> Extreme:
         """Return a field that keeps the smallest number."""
-        return Extreme(self._connector, lambda: self._part.minimum(name))
+        return Extreme(self._connector, partial(call_method, self, "_part.minimum", name))
 
     def map(self, name: str) -> Map[V]:
         """Return a nested map."""
-        return Map(self._connector, lambda: self._part.map(name))
+        return Map(self._connector, partial(call_method, self, "_part.map", name))
 
     def get(self) -> dict[str, Any]:
         """Read all fields as Python values."""

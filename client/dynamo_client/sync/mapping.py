@@ -11,6 +11,7 @@ from collections.abc import (
     ValuesView,
 )
 from datetime import datetime
+from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
@@ -45,12 +46,10 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
     _is_mapping = True
 
     def __init__(self, connector: Connector, name: str, codec: Codec[V, MaybeV] | None) -> None:
-        def create(connection: LoopThread) -> asynchronous.TableMapping[V, MaybeV]:
-            mapping = connection.database._open_mapping(name, codec)
-            connection.wait(mapping._find)
-            return mapping
-
-        self.name, self._binding = name, PerConnection(connector, create)
+        self.name = name
+        self._binding: PerConnection[asynchronous.TableMapping[V, MaybeV]] = PerConnection(
+            connector, partial(_open_mapping, name, codec)
+        )
 
     @overload  # type: ignore[override]
     def get(self, key: str, default: None = None) -> MaybeV: ...
@@ -359,6 +358,14 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
         """Scan the table and delete every key. Keys that are written meanwhile may remain."""
         connection, mapping = self._binding.resolve()
         connection.run(mapping.clear())
+
+
+def _open_mapping(
+    name: str, codec: Codec | None, connection: LoopThread
+) -> asynchronous.TableMapping[Any, Any]:
+    mapping = connection.database._open_mapping(name, codec)
+    connection.wait(mapping._find)
+    return mapping
 
 
 class _Items(ItemsView[str, V]):

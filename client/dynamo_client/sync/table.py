@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Never, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
@@ -14,6 +15,7 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.ttl import Ttl
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.loop_thread import LoopThread
+from dynamo_client._runtime.pickling import call_method
 from dynamo_client.codecs import Codec
 from dynamo_client.item import Item
 from dynamo_client.memoizing import BlockingMemoizing
@@ -46,6 +48,15 @@ class Session:
         if not connection.is_spare:
             self._latest = session
         return session
+
+    def _open_table(
+        self, name: str, codec: Codec | None, strict: bool, merge: Any, _database: object
+    ) -> asynchronous_table.Table[Any, Any]:
+        return self._session.table(name, codec, strict=strict, merge=merge)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        token = self._token if self._latest is None else self._latest.token()
+        return Session, (self._connector, token, self._codec)
 
     @overload
     def table(
@@ -82,9 +93,7 @@ class Session:
         """
         merge = require_blocking("merge", merge)
         table: PerConnection[Any] = bind_table(
-            self._connector,
-            name,
-            lambda _: self._session.table(name, codec, strict=strict, merge=merge),
+            self._connector, name, partial(self._open_table, name, codec, strict, merge)
         )
         return Table(
             self._connector, table, name, find_codec(self._connector, table, codec or self._codec)
@@ -593,7 +602,9 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """
         from dynamo_client.sync.documents import Counter
 
-        return Counter(self._connector, lambda: self._table.counter(key, **options))
+        return Counter(
+            self._connector, partial(call_method, self, "_table.counter", key, **options)
+        )
 
     def set(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Set[V]":
         """Return a CRDT set. Raises like `counter`.
@@ -604,7 +615,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """
         from dynamo_client.sync.documents import Set
 
-        return Set(self._connector, lambda: self._table.set(key, **options))
+        return Set(self._connector, partial(call_method, self, "_table.set", key, **options))
 
     def map(self, key: Key, **options: "Unpack[lazy.Options]") -> "lazy.Map[V]":
         """Return a CRDT map. Raises like `counter`.
@@ -615,7 +626,7 @@ class Table(BlockingMemoizing, Generic[V, Current]):
         """
         from dynamo_client.sync.documents import Map
 
-        return Map(self._connector, lambda: self._table.map(key, **options))
+        return Map(self._connector, partial(call_method, self, "_table.map", key, **options))
 
     def batch_get(
         self,

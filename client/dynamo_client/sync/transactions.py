@@ -78,7 +78,7 @@ class Transaction:
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         """
-        items: asynchronous.TransactionalTable[V, MaybeV] = _unwrap(table)
+        items: asynchronous.TransactionalTable[V, MaybeV] = _unwrap(table, self._connector)
         return self._connector.call(lambda: self._buffer.get(items, key, sort_key=sort_key))
 
     def put(
@@ -91,7 +91,7 @@ class Transaction:
         `value`: any value but None that the table's codec can encode.
         `sort_key`: selects one of the items that share the key; empty by default.
         """
-        self._buffer.put(_unwrap(table), key, value, sort_key=sort_key)
+        self._buffer.put(_unwrap(table, self._connector), key, value, sort_key=sort_key)
 
     def delete(self, table: TransactionalTable, key: Key, *, sort_key: Key = b"") -> None:
         """Delete an item at the commit.
@@ -100,7 +100,7 @@ class Transaction:
         `key`: the partition key, as str or bytes.
         `sort_key`: selects one of the items that share the key; empty by default.
         """
-        self._buffer.delete(_unwrap(table), key, sort_key=sort_key)
+        self._buffer.delete(_unwrap(table, self._connector), key, sort_key=sort_key)
 
 
 class Transactions:
@@ -158,7 +158,9 @@ class Transactions:
         `timeout_ms`: the time limit; by default the connection's timeout or 5 s, whichever is
           longer.
         """
-        unwrapped = [optimistic.Action(_unwrap(each[0]), *each[1:]) for each in actions]
+        unwrapped = [
+            optimistic.Action(_unwrap(each[0], self._connector), *each[1:]) for each in actions
+        ]
         unwrapped = [each._replace(fn=require_blocking("fn", each.fn)) for each in unwrapped]
         return self._connector.call(
             lambda: self._manager.write(
@@ -176,7 +178,7 @@ class Transactions:
 
         Raises TransactionCancelled if concurrent writes keep changing the items.
         """
-        unwrapped: list[Any] = [(_unwrap(each[0]), *each[1:]) for each in items]
+        unwrapped: list[Any] = [(_unwrap(each[0], self._connector), *each[1:]) for each in items]
         return self._connector.call(lambda: self._manager.read(unwrapped, timeout_ms=timeout_ms))
 
     def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
@@ -449,7 +451,10 @@ class Transactions:
         self._manager.use_nodes()
 
 
-def _unwrap(table: object) -> asynchronous.TransactionalTable:
+def _unwrap(table: object, connector: Connector) -> asynchronous.TransactionalTable:
+    """Open a table on a transaction's connection. A table from another process has its own."""
     if not isinstance(table, TransactionalTable):
         raise InvalidRequest(f"expected a table from db.transactions.table, not {table!r:.100}")
+    if table._connector is not connector and table._connector.has_same_seeds(connector):
+        table = TransactionalTable(connector, table._target, table.codec, table._cache)
     return table._items

@@ -33,6 +33,7 @@ from dynamo_client._requests.bounds import merge_bounds
 from dynamo_client._requests.callbacks import Deferred
 from dynamo_client._requests.handles import REMOVED
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
@@ -756,6 +757,8 @@ class TransactionalTable(Generic[V, MaybeV]):
 
         start = partial(self._start, timeout_ms)
         return Records(keep_order(read_first, last), start, limit, cursors, last, self._conversion)
+
+    __reduce__ = refuse_pickling
 
     def __repr__(self) -> str:
         return f"TransactionalTable({self.name!r}, codec={self.codec.name})"

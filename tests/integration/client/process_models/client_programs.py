@@ -112,11 +112,18 @@ def book(client: sync.Client, key: str) -> sync.StrongItem:
     return client.strong("ledger").get(key)
 
 
+def rename(table: sync.StrongTable, key: str) -> None:
+    table.put(key, "renamed")
+
+
 def pool(start_method: str) -> None:
     context = multiprocessing.get_context(start_method)
     with sync.Client(SEEDS, **OPTIONS) as client, context.Pool(1) as workers:
         assert workers.apply(book, (client, KEY)).value == "taken"
         assert expect(Conflict, lambda: workers.apply(book, (client, KEY))).item.value == "taken"
+        ledger = client.strong("ledger")
+        workers.apply(rename, (ledger, KEY))
+        assert ledger.get(KEY).value == "renamed"
 
 
 def patch(library_name: str) -> Any:
