@@ -24,7 +24,7 @@ from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
 from dynamo_client.lazy.locks import LazyLock
 from dynamo_client.locks import Lock
-from dynamo_client.memoizing import Memoizing
+from dynamo_client.memoizing import Memoizing, Step
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.strong import Conflict, StrongTable, StrongWrite
 
@@ -54,8 +54,6 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
 
     In the blocking client it is also a `MutableMapping`.
     """
-
-    _is_mapping = True
 
     def __init__(
         self,
@@ -263,6 +261,9 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
         async for entry in entries:
             if key := find_key(entry):
                 yield key, decode_value(codec, entry.value)
+
+    async def _use_table(self, step: Step[T], *, may_create: bool) -> T | None:
+        return await (self._run(step) if may_create else self._run_if_exists(step))
 
     async def _open(self) -> StrongTable:
         # Creating a table needs a task, and a blocking call may have none.

@@ -1,9 +1,11 @@
-"""`memoize`, for the tables and mappings of every client. It needs only their public calls."""
+"""`memoize`, for the tables and mappings of every client."""
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
-from functools import wraps
-from inspect import iscoroutinefunction
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial, update_wrapper, wraps
+from inspect import iscoroutinefunction, markcoroutinefunction
+from types import MethodType
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from dynamo.errors import (
@@ -15,6 +17,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo_client._requests.arguments import as_flag
+from dynamo_client._requests.memoized_results import invalidate_results, read_results, reserve_key
 from dynamo_client._requests.ttl import Duration, parse_ttl_ms
 
 if TYPE_CHECKING:
@@ -25,7 +28,9 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 Done_co = TypeVar("Done_co", covariant=True)
 
-_MISSING = object()
+type Step[T] = Callable[[Any], Awaitable[T]]
+"""Requests to a `Table` or `StrongTable` of the asyncio client."""
+
 _OUTAGES = Unavailable, StorageFailed
 
 
@@ -38,36 +43,25 @@ class Memoized(Protocol[P, T_co, Done_co]):
         """Return the stored result, or call the function and store its result."""
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> Done_co:
-        """Delete the stored result for these arguments. Raises Unavailable in an outage."""
+        """Discard the result for these arguments, in all processes, even if it is being computed.
+
+        Raises Unavailable in an outage.
+        """
 
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
     @overload
-    def __get__(self, instance: object, owner: type | None = None, /) -> Callable[..., T_co]: ...
+    def __get__(
+        self, instance: object, owner: type | None = None, /
+    ) -> Memoized[..., T_co, Done_co]: ...
 
 
-class _Results:
-    """Where results are stored. The calls return awaitables in an asyncio client."""
-
-    _is_mapping = False
-
-    def _read_result(self: Any, key: str) -> Any:
-        return self.get(key, _MISSING) if self._is_mapping else self.get(key)
-
-    def _list_results(self, found: Any) -> list[Any]:
-        if self._is_mapping:
-            return [] if found is _MISSING else [found]
-        return list(found.values)
-
-    def _write_result(self: Any, key: str, result: object, ttl: Duration) -> Any:
-        return (self.set if self._is_mapping else self.put)(key, result, ttl=ttl)
-
-    def _delete_result(self: Any, key: str) -> Any:
-        return self.delete(key)
-
-
-class Memoizing(_Results):
+class Memoizing:
     """Gives a table of the asyncio client its `memoize`."""
+
+    async def _use_table(self: Any, step: Step[T], *, may_create: bool) -> T | None:
+        """Run a step on the open table. A mapping returns None if its table remains missing."""
+        return await step(self)
 
     def memoize(
         self, ttl: Duration, *, name: str | None = None, ignore_outages: bool = False
@@ -76,7 +70,7 @@ class Memoizing(_Results):
     ]:
         """Return a decorator that stores an async function's results here, by its arguments.
 
-        `await function.invalidate(arguments)` deletes one result. A failure to store one is logged.
+        `await function.invalidate(arguments)` discards a result. A failure to store one is logged.
 
         `ttl`: how long a result is reused: seconds, a duration such as `"15m"`, or a timedelta.
         `name`: identifies the function among all programs; by default its module, name and code.
@@ -90,45 +84,58 @@ class Memoizing(_Results):
             @wraps(function)
             async def call(*args: P.args, **kwargs: P.kwargs) -> T:
                 key = keys.build(args, kwargs)
-                results: list[T] = []
-                may_store = True
+                results: list[T] | None = []
+                result_key = None
                 try:
-                    results = self._list_results(await self._read_result(key))
-                except CannotDecode as error:
-                    _log_failure("read", function, error)
+                    with _logging_failure("read", function, CannotDecode):
+                        results = await self._use_table(
+                            lambda table: read_results(table, key), may_create=False
+                        )
                 except _OUTAGES as error:
                     if not ignore_outages:
                         raise
-                    _log_failure("read", function, error)
-                    may_store = False  # that would wait for a second timeout
-                if results:
-                    return results[0]
+                    _log_failure("read", function, error)  # a write would only time out as well
+                else:
+                    if results:
+                        return results[0]
+                    with _logging_failure("store", function, DynamoError):
+                        result_key = await self._use_table(
+                            lambda table: reserve_key(table, key, ttl, is_new=results is None),
+                            may_create=True,
+                        )
                 result = await function(*args, **kwargs)
-                try:
-                    if may_store:
-                        await self._write_result(key, result, ttl)
-                except DynamoError as error:
-                    _log_failure("store", function, error)
+                if result_key is not None:
+                    with _logging_failure("store", function, DynamoError):
+                        await self._use_table(
+                            lambda table: table.put(result_key, result, ttl=ttl), may_create=True
+                        )
                 return result
 
-            async def invalidate(*args: P.args, **kwargs: P.kwargs) -> None:
-                await self._delete_result(keys.build_to_invalidate(args, kwargs))
+            async def invalidate(
+                instances: tuple[object, ...], /, *args: Any, **kwargs: Any
+            ) -> None:
+                for key in keys.build_to_invalidate(instances, args, kwargs):
+                    await self._use_table(partial(invalidate_results, key=key), may_create=False)
 
-            vars(call)["invalidate"] = invalidate
-            return call
+            return _attach(call, invalidate, is_method=keys.is_method)
 
         return decorate
 
 
-class BlockingMemoizing(_Results):
+class BlockingMemoizing:
     """Gives a table of the blocking client its `memoize`."""
+
+    def _use_table(self: Any, step: Step[T], *, may_create: bool) -> T | None:
+        connection, table = self._binding.resolve()
+        result: T | None = connection.run(table._use_table(step, may_create=may_create))
+        return result
 
     def memoize(
         self, ttl: Duration, *, name: str | None = None, ignore_outages: bool = False
     ) -> Callable[[Callable[P, T]], Memoized[P, T, None]]:
         """Return a decorator that stores a function's results here, by its arguments.
 
-        `function.invalidate(arguments)` deletes one result. A failure to store one is logged.
+        `function.invalidate(arguments)` discards a result. A failure to store one is logged.
 
         `ttl`: how long a result is reused: seconds, a duration such as `"15m"`, or a timedelta.
         `name`: identifies the function among all programs; by default its module, name and code.
@@ -142,34 +149,81 @@ class BlockingMemoizing(_Results):
             @wraps(function)
             def call(*args: P.args, **kwargs: P.kwargs) -> T:
                 key = keys.build(args, kwargs)
-                results: list[T] = []
-                may_store = True
+                results: list[T] | None = []
+                result_key = None
                 try:
-                    results = self._list_results(self._read_result(key))
-                except CannotDecode as error:
-                    _log_failure("read", function, error)
+                    with _logging_failure("read", function, CannotDecode):
+                        results = self._use_table(
+                            lambda table: read_results(table, key), may_create=False
+                        )
                 except _OUTAGES as error:
                     if not ignore_outages:
                         raise
-                    _log_failure("read", function, error)
-                    may_store = False  # that would wait for a second timeout
-                if results:
-                    return results[0]
+                    _log_failure("read", function, error)  # a write would only time out as well
+                else:
+                    if results:
+                        return results[0]
+                    with _logging_failure("store", function, DynamoError):
+                        result_key = self._use_table(
+                            lambda table: reserve_key(table, key, ttl, is_new=results is None),
+                            may_create=True,
+                        )
                 result = function(*args, **kwargs)
-                try:
-                    if may_store:
-                        self._write_result(key, result, ttl)
-                except DynamoError as error:
-                    _log_failure("store", function, error)
+                if result_key is not None:
+                    with _logging_failure("store", function, DynamoError):
+                        self._use_table(
+                            lambda table: table.put(result_key, result, ttl=ttl), may_create=True
+                        )
                 return result
 
-            def invalidate(*args: P.args, **kwargs: P.kwargs) -> None:
-                self._delete_result(keys.build_to_invalidate(args, kwargs))
+            def invalidate(instances: tuple[object, ...], /, *args: Any, **kwargs: Any) -> None:
+                for key in keys.build_to_invalidate(instances, args, kwargs):
+                    self._use_table(partial(invalidate_results, key=key), may_create=False)
 
-            vars(call)["invalidate"] = invalidate
-            return call
+            return _attach(call, invalidate, is_method=keys.is_method)
 
         return decorate
+
+
+def _attach(call: Callable[..., Any], invalidate: Callable[..., Any], *, is_method: bool) -> object:
+    """Give a memoized function its `invalidate`, which first takes the bound instance, if any."""
+    vars(call)["invalidate"] = partial(invalidate, ())
+    return _Method(call, invalidate) if is_method else call
+
+
+class _Method:
+    """A memoized method. Unlike a function's attribute, its `invalidate` is bound as it is."""
+
+    def __init__(
+        self,
+        call: Callable[..., Any],
+        invalidate: Callable[..., Any],
+        instances: tuple[object, ...] = (),
+    ) -> None:
+        update_wrapper(self, call)
+        self._call = call
+        self._invalidate = invalidate
+        self.invalidate = partial(invalidate, instances)
+        if iscoroutinefunction(call):
+            markcoroutinefunction(self)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self._call(*args, **kwargs)
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
+        if instance is None:
+            return self._call
+        return MethodType(_Method(self._call, self._invalidate, (instance,)), instance)
+
+
+@contextmanager
+def _logging_failure(
+    step: str, function: Callable[..., Any], kind: type[DynamoError]
+) -> Iterator[None]:
+    try:
+        yield
+    except kind as error:
+        _log_failure(step, function, error)
 
 
 def _log_failure(step: str, function: Callable[..., Any], error: DynamoError) -> None:

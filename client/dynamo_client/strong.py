@@ -10,7 +10,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
@@ -848,6 +848,13 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         `codec`: converts values to and from bytes.
         """
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
+
+    @cached_property
+    def _raw(self) -> "StrongTable[bytes]":
+        """This table without its codec but with its cache, for `memoize`."""
+        return StrongTable(
+            self._operations, self._id, self.name, RAW, self._timeout_ms, self._cached
+        )
 
     def _encode_write(self, write: Write[Any]) -> Write[Any]:
         place = self._operations.place(self._id, write.key, write.sort_key)

@@ -733,16 +733,23 @@ class Table(Memoizing, Generic[V, Current]):
 
         return BatchWriter(self, timeout_ms)
 
-    async def _read_result(self, key: str) -> Any:
-        self._check_memoize()
-        return await self.get(key)
-
-    def _check_memoize(self) -> None:
-        """Refuse a table that can never store a result, before the memoized function runs."""
+    @cached_property
+    def _raw(self) -> "Table[bytes]":
+        """This table without its codec and merge function, for `memoize`."""
         if self._documents:
             raise InvalidRequest(
                 f"{self.name} is a CRDT table; use counter, set or map instead of memoize"
             )
+        return type(self)(  # type: ignore[return-value]
+            self._operations,
+            self._handle.table,
+            self.name,
+            RAW,
+            self._default_time_limit.timeout_ms,
+            self._handle.strict,
+            cached=self._cached,
+            is_lww=self._is_lww,
+        )
 
     def _encode_write(self, write: Write[Any]) -> Write[Any]:
         place = self._operations.place(self._handle.table, write.key, write.sort_key)

@@ -8,6 +8,10 @@ Invariant: different functions have different keys, unless the caller gives them
 the source does not identify a function, because a factory or a loop makes many with that name. So
 each decorator's wrapper is described too, by its code and the constants that it binds. A function
 that binds anything else gets a random identity.
+
+Invariant: calls that a user regards as the same have one *group*, which `invalidate` ends. A group
+that is too wide costs only a recomputation, so it ignores all that may differ between processes:
+the function's identity, and modules, whose name is `__main__` in one process and not in the next.
 """
 
 import inspect
@@ -20,19 +24,32 @@ from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, EllipsisType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 from dynamo.errors import InvalidRequest
 
 _SCALARS = type(None), bool, float, complex, str, bytes, Decimal, UUID, date, timedelta, range
 """Types whose repr has their whole content."""
-_PREFIX = "memoize:2:"
-"""Keys with the prefix `memoize:` alone may be shared by several functions, and are never read."""
+_PREFIX = "memoize:3:"
+"""Keys with the prefixes of other formats are never read."""
+
+
+class CallKey(NamedTuple):
+    """Identifies a call."""
+
+    group: str
+    """The key of the item that holds the call's generation; see `memoized_results`."""
+    call: str
+    """A hash of the function's identity and the arguments."""
+
+    def locate_result(self, generation: bytes) -> str:
+        """Return the key of the result in this generation."""
+        return _PREFIX + _hash((self.call, generation))
 
 
 class CallKeys:
@@ -42,36 +59,55 @@ class CallKeys:
         """Raises InvalidRequest."""
         if not isinstance(name, str | None):
             raise InvalidRequest(f"name must be str, not {type(name).__name__}")
-        self._function = function
-        self._is_anonymous = not name and _is_anonymous(function)
-        self._name = name or (uuid4().hex if self._is_anonymous else _identify(function))
-        try:
-            self._signature = inspect.signature(
-                function, follow_wrapped=False, annotation_format=Format.FORWARDREF
-            )
-        except ValueError:  # a callable written in C, such as the wrapper of functools.cache
-            self._signature = inspect.signature(lambda *args, **kwargs: None)
+        inner = inspect.unwrap(function)
+        self._qualname: str = getattr(inner, "__qualname__", type(inner).__name__)
+        self._group_name = name or self._qualname
+        self._name = name or (uuid4().hex if _is_anonymous(function) else _identify(function))
+        self._signature = _find_signature(function, follow_wrapped=False)
+        self._inner_signature = _find_signature(function, follow_wrapped=True)
+        self._is_wrapped = inner is not function
+        self._class_name = self._qualname.rpartition(".")[0]
+        is_in_class = self._class_name != "" and not self._class_name.endswith("<locals>")
+        self.is_method = is_in_class and [*self._inner_signature.parameters][:1] == ["self"]
 
-    def build(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+    def build(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> CallKey:
         """Raises InvalidRequest for an unsupported argument, and TypeError as the call would."""
-        bound, described = self._signature.bind(*args, **kwargs), []
-        for name, parameter in self._signature.parameters.items():
-            value = bound.arguments.get(name, parameter.default)
-            if parameter.kind is parameter.VAR_KEYWORD and name in bound.arguments:
-                value = sorted(value.items())
-            try:
-                described.append((name, _describe(value)))
-            except (InvalidRequest, RecursionError) as error:
-                if value is not parameter.default:  # a default is a part of the function's identity
-                    raise InvalidRequest(f"cannot memoize by `{name}`: {error}") from None
-        return _PREFIX + _hash((self._name, described))
+        bound = self._signature.bind(*args, **kwargs)
+        call = _hash((self._name, _describe_arguments(bound, is_exact=True)))
+        group = _describe_arguments(bound, is_exact=False)
+        if self._is_wrapped:
+            # Behind a wrapper's `*args`, f(1) and f(x=1) differ. A wrapper may also add arguments.
+            bound.apply_defaults()
+            with suppress(TypeError, InvalidRequest):
+                inner = self._inner_signature.bind(*bound.args, **bound.kwargs)
+                group = _describe_arguments(inner, is_exact=False)
+        return CallKey(_PREFIX + _hash((self._group_name, group)), call)
 
-    def build_to_invalidate(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        """Like `build`, but warn if the same function in another process keeps its own result."""
-        if self._is_anonymous:
-            name = getattr(self._function, "__qualname__", type(self._function).__name__)
-            _warn_once(name, "it is a lambda, a closure, a bound method or another object")
-        return self.build(args, kwargs)
+    def build_to_invalidate(
+        self, instances: tuple[object, ...], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> list[CallKey]:
+        """Return the calls that `invalidate` may mean. Raises like `build`.
+
+        `instances` has the object to which the method is bound, if it is. `args` may also begin
+        with `self`, which cannot be told from another argument of the same class.
+        """
+        has_self = self._is_instance(args[0]) if args else "self" in kwargs
+        if self.is_method and not (instances or has_self):
+            raise InvalidRequest(f"to invalidate {self._qualname}, pass its instance first")
+        if not (instances and has_self):
+            return [self.build((*instances, *args), kwargs)]
+        keys = []
+        with suppress(TypeError):
+            keys.append(self.build((*instances, *args), kwargs))
+        try:
+            keys.append(self.build(args, kwargs))
+        except TypeError:
+            if not keys:
+                raise
+        return keys
+
+    def _is_instance(self, value: object) -> bool:
+        return any(each.__qualname__ == self._class_name for each in type(value).__mro__)
 
 
 class _NoIdentity(Exception):
@@ -80,6 +116,29 @@ class _NoIdentity(Exception):
 
 def _hash(description: object) -> str:
     return sha256(ascii(description).encode()).hexdigest()
+
+
+def _find_signature(function: Callable[..., Any], *, follow_wrapped: bool) -> inspect.Signature:
+    try:
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF
+        )
+    except ValueError:  # a callable written in C, such as the wrapper of functools.cache
+        return inspect.signature(lambda *args, **kwargs: None)
+
+
+def _describe_arguments(bound: inspect.BoundArguments, *, is_exact: bool) -> list[object]:
+    described: list[object] = []
+    for name, parameter in bound.signature.parameters.items():
+        value = bound.arguments.get(name, parameter.default)
+        if parameter.kind is parameter.VAR_KEYWORD and name in bound.arguments:
+            value = sorted(value.items())
+        try:
+            described.append((name, _describe(value, is_exact=is_exact)))
+        except (InvalidRequest, RecursionError) as error:
+            if value is not parameter.default:  # a default is a part of the function's identity
+                raise InvalidRequest(f"cannot memoize by `{name}`: {error}") from None
+    return described
 
 
 def _is_anonymous(function: Any) -> bool:
@@ -106,8 +165,7 @@ def _identify(function: Any) -> str:
 @lru_cache(maxsize=1024)
 def _warn_once(function: str, problem: str) -> None:
     logging.getLogger("dynamo_client").warning(
-        "Other processes cannot reuse or invalidate the results of %s, because %s; "
-        "pass name= to memoize",
+        "Other processes cannot reuse the results of %s, because %s; pass name= to memoize",
         function,
         problem,
     )
@@ -187,13 +245,16 @@ def _list_parts(function: FunctionType) -> tuple[object, ...]:
     return function.__code__, function.__defaults__, keyword_defaults, closure, attributes
 
 
-def _describe(value: Any) -> tuple[str, object]:
+def _describe(value: Any, *, is_exact: bool = True) -> tuple[str, object]:
+    """Unless `is_exact`, ignore the modules of types and the order of dicts."""
     kind = type(value)
-    return f"{kind.__module__}.{kind.__qualname__}", _describe_content(value)
+    name = f"{kind.__module__}.{kind.__qualname__}" if is_exact else kind.__qualname__
+    return name, _describe_content(value, is_exact=is_exact)
 
 
-def _describe_content(value: Any) -> object:
+def _describe_content(value: Any, *, is_exact: bool) -> object:
     kind = type(value)
+    describe = partial(_describe, is_exact=is_exact)
     if kind is int:
         return hex(value)  # repr refuses huge ones
     if kind in _SCALARS or isinstance(value, PurePath):
@@ -201,16 +262,17 @@ def _describe_content(value: Any) -> object:
     if kind in (datetime, time):
         return value.isoformat(), value.fold, str(value.tzinfo)
     if kind in (list, tuple) or (isinstance(value, tuple) and hasattr(kind, "_fields")):
-        return [*map(_describe, value)]
+        return [*map(describe, value)]
     if kind is dict:
-        return [*map(_describe, value.items())]
+        items = [*map(describe, value.items())]
+        return items if is_exact else sorted(items, key=ascii)
     if kind in (set, frozenset):
-        return sorted(ascii(_describe(each)) for each in value)
+        return sorted(ascii(describe(each)) for each in value)
     if isinstance(value, Enum):
-        return _describe(value.value)
+        return describe(value.value)
     if is_dataclass(kind):
         named = {field.name: getattr(value, field.name) for field in fields(value)}
-        return _describe(named | getattr(value, "__dict__", {}))
+        return describe(named | getattr(value, "__dict__", {}))
     raise InvalidRequest(
         f"a {kind.__name__} cannot be part of a key; pass plain values, such as its id"
     )

@@ -14,7 +14,7 @@ from dynamo_client.codecs import Codec
 from dynamo_client.documents import Counter, Map, Set
 from dynamo_client.lazy.locks import LazyLock
 from dynamo_client.locks import Lock
-from dynamo_client.memoizing import Memoizing
+from dynamo_client.memoizing import Memoizing, Step
 from dynamo_client.streams import changes
 from dynamo_client.streams.group import Group, GroupOptions
 from dynamo_client.streams.strong_changes import StrongChange
@@ -140,6 +140,9 @@ class _LazyTableBase[TableT: Table[Any, Any] | StrongTable, T](LazyGroups[T], Me
         self.name, self.codec = name, codec
         self._resolve: Callable[[], Awaitable[TableT]] = resolve
 
+    async def _use_table[R](self, step: Step[R], *, may_create: bool) -> R:
+        return await step(await self._resolve())
+
 
 @explain_missing_calls(EVENTUAL)
 class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V, Current]):
@@ -159,7 +162,6 @@ class LazyTable(_LazyTableBase[Table[V, Current], changes.Change[V]], Generic[V,
     query = forward_iterator(Table[V, Current].query)
     scan = forward_iterator(Table[V, Current].scan)
     watch = forward_iterator(Table[V, Current].watch)
-    _read_result = forward(Table[V, Current]._read_result)
 
     def counter(self, key: Key, **options: Unpack[Options]) -> Counter:
         """Return a CRDT counter."""

@@ -43,8 +43,6 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
     Iteration, `len`, `bool`, `==`, `keys`, `values`, `items`, `popitem` and `clear` scan the table.
     """
 
-    _is_mapping = True
-
     def __init__(self, connector: Connector, name: str, codec: Codec[V, MaybeV] | None) -> None:
         self.name = name
         self._binding: PerConnection[asynchronous.TableMapping[V, MaybeV]] = PerConnection(

@@ -126,10 +126,6 @@ class Table(BlockingMemoizing, Generic[V, Current]):
     def _table(self) -> asynchronous_table.Table[V, Current]:
         return self._binding.get()
 
-    def _read_result(self, key: str) -> object:
-        self._table._check_memoize()
-        return self.get(key)
-
     def update(
         self,
         key: Key,

@@ -1,5 +1,8 @@
 """`memoize` and its keys. `test_same_verbs.py` has it on each kind of table."""
 
+import asyncio
+import inspect
+import pickle
 import subprocess
 import sys
 from collections import OrderedDict, namedtuple
@@ -21,8 +24,8 @@ import pytest
 from django.utils.functional import SimpleLazyObject
 from drivers.table_operations import enter, settle
 
-from dynamo_client import Client, InvalidRequest, Unavailable, connect, sync, typed
-from dynamo_client._requests.call_keys import CallKeys, _warn_once
+from dynamo_client import JSON, Client, InvalidRequest, ReadCache, Unavailable, connect, sync, typed
+from dynamo_client._requests.call_keys import CallKeys
 from dynamo_node import ThreadedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
@@ -59,7 +62,7 @@ def test_arguments_that_differ_have_different_keys() -> None:
     calls = [((value,), {}) for value in values] + [((), {"a": value}) for value in values]
     calls += [((), {}), ((1, 2), {}), (("a", 1), {}), ((), {"page": True}), ((), {"b": 1})]
     keys = CallKeys(search, None)
-    assert len({keys.build(*call) for call in calls}) == len(calls)
+    assert len({keys.build(*call).call for call in calls}) == len(calls)
     assert keys.build((), {"a": 1, "b": 2}) == keys.build((), {"b": 2, "page": 1, "a": 1})
     (loop := []).append(loop)
     for opaque in object(), [search], OrderedDict(), loop:
@@ -80,7 +83,7 @@ def retry(times, errors, sleep=time.sleep):
     return decorate
 
 def print_key(function):
-    print(CallKeys(function, None).build(({*"abcdef"},), {}))
+    print(CallKeys(function, None).build(({*"abcdef"},), {}).call)
     return function
 
 @print_key
@@ -196,7 +199,8 @@ def test_decorating_does_not_evaluate_a_lazy_default() -> None:
 def test_a_key_of_release_0_9_is_not_read() -> None:
     name = f"{__name__}:count_calls"
     released = "memoize:" + sha256(ascii((name, [])).encode()).hexdigest()
-    assert released not in [CallKeys(count_calls, each).build((), {}) for each in (None, name)]
+    keys = [CallKeys(count_calls, each).build((), {}) for each in (None, name)]
+    assert released not in [each for key in keys for each in (key.group, key.locate_result(b""))]
 
 
 def count_calls() -> None:
@@ -269,11 +273,14 @@ def memoize(db: Any, table: Any, function: Any, **options: Any) -> Any:
     return table.memoize("1h", **options)(call if hasattr(db, "__aenter__") else function)
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize(
+each_table = pytest.mark.parametrize(
     ("opener", "name"),
     [("mapping", "results"), ("strong", "ledger"), ("table", "session"), ("table", "cart")],
 )
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@each_table
 async def test_one_result_is_invalidated(
     cluster: ThreadedCluster, client: Any, opener: str, name: str
 ) -> None:
@@ -287,20 +294,196 @@ async def test_one_result_is_invalidated(
         assert [(await settle(quote(each))).cents for each in "abab"] == [2, 1, 2, 1]
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-async def test_an_invalidation_that_misses_other_processes_says_so_once(
-    cluster: ThreadedCluster, client: Any, caplog: Any
+@pytest.mark.parametrize("ttl", ["1h", "never"])
+@each_table
+async def test_a_running_call_cannot_undo_an_invalidation(
+    cluster: ThreadedCluster, opener: str, name: str, ttl: str
 ) -> None:
-    _warn_once.cache_clear()
+    async with Client(cluster.seeds, timeout_ms=20_000) as db:
+        table = getattr(db, opener)(name)
+        numbers = count()
+        pauses: asyncio.Queue[asyncio.Event] = asyncio.Queue()
+
+        @table.memoize(ttl)
+        async def draw(user: str) -> int:
+            number = next(numbers)
+            if number < 2:
+                pauses.put_nowait(may_return := asyncio.Event())
+                await may_return.wait()
+            return number
+
+        calls = []
+        for _ in range(2):  # the first call creates the generation, and the second finds it
+            calls.append((asyncio.create_task(draw(ttl)), await pauses.get()))
+        await draw.invalidate(ttl)
+        for number, (task, may_return) in enumerate(calls):
+            may_return.set()
+            assert await task == number
+            assert await draw(ttl) == 2
+
+
+@each_table
+def test_a_blocking_call_cannot_undo_an_invalidation(
+    cluster: ThreadedCluster, opener: str, name: str
+) -> None:
+    with sync.Client(cluster.seeds, timeout_ms=20_000) as db:
+        roles = {"ann": "admin"}
+
+        @getattr(db, opener)(name).memoize("1h")
+        def find_role(user: str) -> str:
+            role = roles[user]
+            if role == "admin":
+                roles[user] = "guest"
+                find_role.invalidate(user)
+            return role
+
+        assert [find_role("ann"), find_role("ann")] == ["admin", "guest"]
+
+
+APP = """
+import dataclasses, sys
+from dynamo_client.sync import Client
+
+@dataclasses.dataclass
+class User:
+    name: str
+
+@Client(sys.argv[1], timeout_ms=20_000).mapping("scripts").memoize("1h")
+def draw(user):
+    return next(numbers)
+
+numbers = iter(range(9))
+
+if __name__ == "__main__":
+    import app
+    assert [draw(User("ann")), draw(User("ann"))] == [0, 0]
+    app.draw.invalidate(app.User("ann"))
+    assert draw(User("ann")) == 1
+"""
+
+
+def test_an_import_invalidates_the_results_of_a_script(
+    cluster: ThreadedCluster, tmp_path: Path
+) -> None:
+    (tmp_path / "app.py").write_text(APP)
+    subprocess.run([sys.executable, tmp_path / "app.py", cluster.seeds], check=True, timeout=60)
+
+
+class Prices:
+    def __init__(self) -> None:
+        self.numbers = count()
+
+    def draw(self, product: str) -> int:
+        return next(self.numbers)
+
+
+def forward(function: Any) -> Any:
+    return wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda prices: prices.draw,
+        lambda prices: lambda product: prices.draw(product),
+        lambda prices: forward(prices.draw),
+    ],
+    ids=["bound method", "closure", "decorated"],
+)
+def test_a_function_without_an_identity_is_invalidated_everywhere(
+    cluster: ThreadedCluster, build: Any, caplog: Any
+) -> None:
+    with sync.Client(cluster.seeds, timeout_ms=20_000) as db:
+        here, there = (db.mapping("results").memoize("1h")(build(Prices())) for _ in range(2))
+        assert [here({"a": 1, "b": 2}), here({"a": 1, "b": 2}), here("other")] == [0, 0, 1]
+        there.invalidate(product={"b": 2, "a": 1})
+        assert [here({"a": 1, "b": 2}), here("other")] == [2, 1]
+        assert not caplog.records
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_a_method_is_invalidated_for_its_instance(
+    cluster: ThreadedCluster, client: Any
+) -> None:
     async with enter(client(cluster.seeds, timeout_ms=20_000)) as db:
-        cache = db.mapping("results")
-        await settle(memoize(db, cache, lambda product: 1, name="named").invalidate("a"))
-        find = memoize(db, cache, lambda product: 1)
-        await settle(find("a"))
-        assert "name=" not in caplog.text
-        for _ in range(2):
-            await settle(find.invalidate("a"))
-        assert caplog.text.count("name=") == 1
+        decorate = db.mapping("results").memoize("1h")
+        is_async = hasattr(db, "__aenter__")
+        numbers = count()
+
+        @dataclass
+        class Shop:
+            name: str
+
+            def price(self, product: object = "tea") -> int:
+                return next(numbers)
+
+            async def price_later(self, product: object = "tea") -> int:
+                return next(numbers)
+
+            find = decorate(price_later if is_async else price)
+            wrapped = forward(find)
+
+        shop = Shop("north")
+        other = Shop("south")
+        assert inspect.iscoroutinefunction(shop.find) == is_async
+        assert [*inspect.signature(shop.find).parameters] == ["product"]
+        kept = await settle(other.find())
+        for product, invalidate in [
+            ("tea", lambda: shop.find.invalidate()),
+            ("tea", lambda: shop.find.invalidate("tea")),
+            ("tea", lambda: shop.find.invalidate(shop)),
+            ("tea", lambda: shop.find.invalidate(shop, "tea")),
+            ("tea", lambda: Shop.find.invalidate(shop, product="tea")),
+            (shop, lambda: shop.find.invalidate(shop)),
+        ]:
+            old = await settle(shop.find(product))
+            assert await settle(shop.find(product)) == old
+            await settle(invalidate())
+            assert await settle(shop.find(product)) != old
+        assert await settle(other.find()) == kept
+        with pytest.raises(InvalidRequest, match="instance"):
+            await settle(shop.wrapped.invalidate("tea"))
+
+
+def test_a_memoized_function_is_pickled_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    memoized = sync.Client("127.0.0.1:1").mapping("results").memoize("1h")(count_calls)
+    monkeypatch.setitem(globals(), "count_calls", memoized)
+    assert pickle.loads(pickle.dumps(memoized)) is memoized
+
+
+def test_generations_stay_out_of_the_way(cluster: ThreadedCluster) -> None:
+    with sync.Client(cluster.seeds, timeout_ms=20_000) as db:
+        mapping = db.mapping("tidy", JSON)
+        find = mapping.memoize("never")(Prices().draw)
+        for number in range(3):
+            find.invalidate("tea")
+            assert find("tea") == number
+        assert [*mapping.values()] == [2]
+        assert len([entry.value for entry in db.strong("tidy", JSON).scan()]) == 2
+        mapping.clear()
+        assert find("tea") == 3
+
+
+@pytest.mark.parametrize(("opener", "name"), [("strong", "ledger"), ("table", "session")])
+def test_a_read_cache_serves_hits(cluster: ThreadedCluster, opener: str, name: str) -> None:
+    with sync.Client(cluster.seeds, timeout_ms=20_000) as db:
+        cache = ReadCache("1h")
+        find = getattr(db, opener)(name, cache=cache).memoize("1h")(Prices().draw)
+        assert [find("cached"), find("cached")] == [0, 0]
+        misses = cache.misses
+        assert (find("cached"), cache.misses) == (0, misses)
+        find.invalidate("cached")
+        assert find("cached") == 1
+
+
+def test_a_result_that_is_computed_again_has_its_whole_ttl(cluster: ThreadedCluster) -> None:
+    with sync.Client(cluster.seeds, timeout_ms=20_000) as db:
+        find = db.mapping("results").memoize("10h")(Prices().draw)
+        assert find("renewed") == 0
+        cluster.advance_clock("630m")
+        assert find("renewed") == 1
+        cluster.advance_clock("9h")
+        assert find("renewed") == 1
 
 
 @pytest.mark.parametrize("client", CLIENTS)
