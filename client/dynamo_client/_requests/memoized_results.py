@@ -8,9 +8,9 @@ of its own. A call makes sure that the generation is stored before it runs the f
 See design/clients.md#memoizing.
 """
 
+import os
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
-from uuid import uuid4
 
 from dynamo.util.durations import TTL_MS_MAX
 from dynamo_client._requests.ttl import NEVER, Duration, parse_ttl_ms
@@ -18,10 +18,9 @@ from dynamo_client.codecs import JSON, MSGPACK, encode_value
 
 if TYPE_CHECKING:
     from dynamo_client._requests.call_keys import CallKey
-    from dynamo_client.strong import StrongTable
-    from dynamo_client.table import Table
 
-type ResultTable = Table[Any, Any] | StrongTable[Any, Any]
+type ResultTable = Any
+"""A `Table` or `StrongTable`. Their modules import this one."""
 
 GENERATION = b"generation"
 """The sort key of a generation. It hides the item from a mapping."""
@@ -30,7 +29,7 @@ RUN_TIME_MS = 3_600_000
 runs. Raising it keeps more items; lowering it shortens the TTL of a slower function's results."""
 
 
-async def read_results(table: ResultTable, key: CallKey) -> list[Any] | None:
+async def read_results(table: ResultTable, key: "CallKey") -> list[Any] | None:
     """Return the stored results of a call, or None if it has no generation."""
     generations = (await table._raw.get(key.group, sort_key=GENERATION)).values
     if not generations:
@@ -38,7 +37,7 @@ async def read_results(table: ResultTable, key: CallKey) -> list[Any] | None:
     return (await table.get(key.locate_result(min(generations)))).values
 
 
-async def reserve_key(table: ResultTable, key: CallKey, ttl: Duration, *, is_new: bool) -> str:
+async def reserve_key(table: ResultTable, key: "CallKey", ttl: Duration, *, is_new: bool) -> str:
     """Return the key for the result of a call that is about to run."""
     if ttl != NEVER:
         ttl = timedelta(milliseconds=min(parse_ttl_ms(ttl) + RUN_TIME_MS, TTL_MS_MAX))
@@ -52,7 +51,7 @@ async def reserve_key(table: ResultTable, key: CallKey, ttl: Duration, *, is_new
     return key.locate_result(generation)
 
 
-async def invalidate_results(table: ResultTable, key: CallKey) -> None:
+async def invalidate_results(table: ResultTable, key: "CallKey") -> None:
     """End a call's generation, and free the space of this function's result."""
     generations = (await table._raw.get(key.group, sort_key=GENERATION)).values
     await table._raw.delete(key.group, sort_key=GENERATION)
@@ -62,4 +61,4 @@ async def invalidate_results(table: ResultTable, key: CallKey) -> None:
 
 def _draw_generation(table: ResultTable) -> bytes:
     """Encode it so that scans and exports with the table's built-in codec can decode it."""
-    return encode_value(JSON if table.codec is JSON else MSGPACK, uuid4().hex)
+    return encode_value(JSON if table.codec is JSON else MSGPACK, os.urandom(16).hex())

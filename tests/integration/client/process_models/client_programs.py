@@ -183,7 +183,7 @@ def green_beside_asyncio(library_name: str) -> None:
         with sync.connect(SEEDS, **OPTIONS) as db:
             assert db.strong("ledger").get(KEY).value == "tea"
         assert get_state() == before
-        await asyncio.sleep(0.01)
+        await asyncio.create_task(asyncio.sleep(0))  # the loop still runs its own tasks
 
     async def wait_beside() -> None:
         is_waiting.set()
