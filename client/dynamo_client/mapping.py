@@ -18,12 +18,13 @@ from dynamo.model.update_results import KEEP
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.codecs import RAW, Codec, decode_value, encode_value
 from dynamo_client.errors import NotFound
 from dynamo_client.item import Entry
 from dynamo_client.lazy.locks import LazyLock
 from dynamo_client.locks import Lock
-from dynamo_client.memoizing import Memoizing
+from dynamo_client.memoizing import Memoizing, Step
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.strong import Conflict, StrongTable, StrongWrite
 
@@ -53,8 +54,6 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
 
     In the blocking client it is also a `MutableMapping`.
     """
-
-    _is_mapping = True
 
     def __init__(
         self,
@@ -263,6 +262,9 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
             if key := find_key(entry):
                 yield key, decode_value(codec, entry.value)
 
+    async def _use_table(self, step: Step[T], *, may_create: bool) -> T | None:
+        return await (self._run(step) if may_create else self._run_if_exists(step))
+
     async def _open(self) -> StrongTable:
         # Creating a table needs a task, and a blocking call may have none.
         self._table = table = await asyncio.ensure_future(self._open_table())
@@ -301,6 +303,8 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
                 raise
         return await call(current)
 
+    __reduce__ = refuse_pickling
+
     def __repr__(self) -> str:
         return f"TableMapping({self.name!r})"
 
@@ -313,6 +317,9 @@ class LazyMapping(TableMapping[V, MaybeV]):
 
     async def _find(self) -> StrongTable | None:
         return await self._find_table()
+
+    def __reduce__(self) -> tuple[object, ...]:  # type: ignore[override]
+        return LazyMapping, (self.name, self._open_table, self._find_table)
 
 
 def check_key(key: object) -> str:

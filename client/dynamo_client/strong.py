@@ -10,7 +10,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Generic, NamedTuple, Never, TypeAlias, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, MaybeW, V, W
@@ -84,6 +84,7 @@ from dynamo_client._requests.ttl import (
 )
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
@@ -848,6 +849,13 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         """
         return StrongTable(self._operations, self._id, self.name, codec, self._timeout_ms)
 
+    @cached_property
+    def _raw(self) -> "StrongTable[bytes]":
+        """This table without its codec but with its cache, for `memoize`."""
+        return StrongTable(
+            self._operations, self._id, self.name, RAW, self._timeout_ms, self._cached
+        )
+
     def _encode_write(self, write: Write[Any]) -> Write[Any]:
         place = self._operations.place(self._id, write.key, write.sort_key)
         if (value := write.value) is not REMOVED:
@@ -1220,6 +1228,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         self, payload: bytes | None, version: int, expires_ms: int = NOT_REPORTED
     ) -> StrongItem:
         return _decode_item(self.codec, payload, version, expires_ms)
+
+    __reduce__ = refuse_pickling
 
     def __repr__(self) -> str:
         return f"StrongTable({self.name!r}, codec={self.codec.name})"

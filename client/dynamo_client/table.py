@@ -45,6 +45,7 @@ from dynamo_client._requests.operations import Operations
 from dynamo_client._requests.ttl import KEEP, ExpiresAt, Ttl, parse_reported_ms, parse_ttl_ms
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
+from dynamo_client._runtime.pickling import refuse_pickling
 from dynamo_client.caching.own_writes import CACHED_SINCE_S, record_write
 from dynamo_client.caching.read_cache import EncodedItem
 from dynamo_client.caching.reads import CachedReads, Loaded
@@ -732,16 +733,23 @@ class Table(Memoizing, Generic[V, Current]):
 
         return BatchWriter(self, timeout_ms)
 
-    async def _read_result(self, key: str) -> Any:
-        self._check_memoize()
-        return await self.get(key)
-
-    def _check_memoize(self) -> None:
-        """Refuse a table that can never store a result, before the memoized function runs."""
+    @cached_property
+    def _raw(self) -> "Table[bytes]":
+        """This table without its codec and merge function, for `memoize`."""
         if self._documents:
             raise InvalidRequest(
                 f"{self.name} is a CRDT table; use counter, set or map instead of memoize"
             )
+        return type(self)(  # type: ignore[return-value]
+            self._operations,
+            self._handle.table,
+            self.name,
+            RAW,
+            self._default_time_limit.timeout_ms,
+            self._handle.strict,
+            cached=self._cached,
+            is_lww=self._is_lww,
+        )
 
     def _encode_write(self, write: Write[Any]) -> Write[Any]:
         place = self._operations.place(self._handle.table, write.key, write.sort_key)
@@ -1034,6 +1042,8 @@ class Table(Memoizing, Generic[V, Current]):
         """Return an absolute time limit, for an operation with several steps."""
         time_limit = self._time_limit(timeout_ms)
         return TimeLimit(0.0, self._operations.deadline_ms(time_limit.timeout_ms))
+
+    __reduce__ = refuse_pickling
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, codec={self.codec.name})"
