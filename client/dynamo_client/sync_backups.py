@@ -113,12 +113,13 @@ def restore(
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
+    Without `backup` or `at`, it restores the newest state, including a continuous backup's log.
     Missing tables are created. The cluster serves nobody until the restore has finished. If items
     in the backup have expired by now, a warning names each affected table.
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
-    `backup`: a backup's id or number; by default the newest.
+    `backup`: a backup's id or number, to restore that backup without its log.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     `skip_users`: True to leave out the saved users, roles, access keys and limits.
@@ -204,7 +205,7 @@ def restore_users(
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
-    `backup`: a backup's id or number; by default the newest.
+    `backup`: a backup's id or number; by default the newest backup or restore point.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     """
@@ -247,7 +248,8 @@ def restore_table(
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
-    The target table is created if needed.
+    Without `backup` or `at`, it restores the table's newest state, including a continuous backup's
+    log. The target table is created if needed.
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
@@ -256,8 +258,8 @@ def restore_table(
     `overwrite`: True to restore into a table that has items. An item from the backup replaces the
       item with the same key, and the table's other items remain. With False, the target table must
       be empty.
-    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup; by
-      default the newest.
+    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup, to
+      restore that backup without its log.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     `map_regions`: maps the backup's regions to this cluster's regions, for the tables that the

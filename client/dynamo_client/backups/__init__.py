@@ -18,7 +18,7 @@ from dynamo_client._requests.arguments import as_flag
 from dynamo_client.backups import users
 from dynamo_client.backups.continuous import stopping
 from dynamo_client.backups.continuous.periods import Period
-from dynamo_client.backups.continuous.replay import load_timeline, open_backup_or_point
+from dynamo_client.backups.continuous.replay import load_timeline
 from dynamo_client.backups.keys import choose_keyring, load_optional_keyring
 from dynamo_client.backups.repository.layout import Backup
 from dynamo_client.backups.repository.locations import open_location
@@ -27,10 +27,10 @@ from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
 from dynamo_client.backups.restoring import restore_control, restorer, table_restorer
 from dynamo_client.backups.restoring.restorer import Restored
 from dynamo_client.backups.restoring.table_restorer import RestoredTable, TableOptions
-from dynamo_client.backups.single_table.on_demand import choose_on_demand
+from dynamo_client.backups.selection import open_backup_or_point, read_users
+from dynamo_client.backups.single_table.on_demand import choose_on_demand, refuse_if_superseded
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.backups.snapshots.snapshot_writer import take_snapshot
-from dynamo_client.backups.sources import choose_backup, open_source
 from dynamo_client.backups.users import RestoredUsers
 from dynamo_client.database import Database
 from dynamo_client.transfer.exporter import export_file
@@ -119,12 +119,13 @@ async def restore(
 ) -> Restored:
     """Restore a snapshot or backup into a new cluster of any size. Call it again to resume.
 
+    Without `backup` or `at`, it restores the newest state, including a continuous backup's log.
     Missing tables are created. The cluster serves nobody until the restore has finished. If items
     in the backup have expired by now, a warning names each affected table.
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
-    `backup`: a backup's id or number; by default the newest.
+    `backup`: a backup's id or number, to restore that backup without its log.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     `skip_users`: True to leave out the saved users, roles, access keys and limits.
@@ -206,14 +207,13 @@ async def restore_users(
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
-    `backup`: a backup's id or number; by default the newest.
+    `backup`: a backup's id or number; by default the newest backup or restore point.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     """
     keyring = load_optional_keyring(key_file)
-    backup = await choose_backup(db, str(directory), backup, cluster, is_whole=False)
-    source = await asyncio.to_thread(open_source, str(directory), backup, keyring)
-    return await users.restore_users(db, source.users, str(directory))
+    saved = await read_users(db, str(directory), backup, cluster, keyring)
+    return await users.restore_users(db, saved, str(directory))
 
 
 async def mark_restored(db: Database, *, one_instant: bool = False) -> None:
@@ -262,7 +262,8 @@ async def restore_table(
 ) -> RestoredTable:
     """Restore one table's items as new writes; the cluster may be in service.
 
-    The target table is created if needed.
+    Without `backup` or `at`, it restores the table's newest state, including a continuous backup's
+    log. The target table is created if needed.
 
     `db`: an open connection to the cluster.
     `directory`: a snapshot's directory, or a backup location.
@@ -271,8 +272,8 @@ async def restore_table(
     `overwrite`: True to restore into a table that has items. An item from the backup replaces the
       item with the same key, and the table's other items remain. With False, the target table must
       be empty.
-    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup; by
-      default the newest.
+    `backup`: a backup's id or number, or the id or ARN of a DynamoDB gateway's backup, to
+      restore that backup without its log.
     `key_file`: the key file, if the snapshot or backup is encrypted.
     `cluster`: a cluster's name or label, if several share the location.
     `map_regions`: maps the backup's regions to this cluster's regions, for the tables that the
@@ -294,6 +295,8 @@ async def restore_table(
             saved = await asyncio.to_thread(chosen.open)
             return await table_restorer.restore_items(db, saved, options, _count_items(progress))
     source = await open_backup_or_point(db, name, backup, at, cluster, keyring, table, processes)
+    if at is None and backup is None and cluster is None:
+        await asyncio.to_thread(refuse_if_superseded, name, table, source.manifest, keyring)
     return await table_restorer.restore_table(db, source, table, options, _count_items(progress))
 
 

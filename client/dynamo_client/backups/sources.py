@@ -10,12 +10,10 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
 from dynamo.model.keys import partition_of_key
 from dynamo.toolkit.inputs.errors import warn
-from dynamo.transactions.storage.layout import name_items
 from dynamo_client.backups.processes.pool import Report, run_jobs
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Cluster, Clusters, Identity, identify
-from dynamo_client.backups.repository.last_copies import find_last_copies
-from dynamo_client.backups.repository.layout import RECORDS, SUMMARY, USERS, Backup, parse_number
+from dynamo_client.backups.repository.layout import RECORDS, USERS, Backup, parse_number
 from dynamo_client.backups.repository.locations import open_location
 from dynamo_client.backups.repository.streams import Row
 from dynamo_client.backups.snapshots import manifest as snapshots
@@ -56,19 +54,9 @@ class Source(NamedTuple):
 
 
 async def choose_backup(
-    db: Database,
-    name: str,
-    backup: str | None,
-    cluster: str | None,
-    *,
-    is_whole: bool,
-    table: str | None = None,
+    db: Database, name: str, backup: str | None, cluster: str | None, *, is_whole: bool
 ) -> str | None:
-    """Return the id to give `open_source` for a restore into `db`. Raises DynamoError.
-
-    In a shared location the default is the cluster that `db` is, or, if `is_whole`, replaces.
-    If a lost region has kept `table` out of the newest backup, it is the last one that has it.
-    """
+    """Return the id to give `open_source` for a snapshot or a named backup. Raises DynamoError."""
     if is_snapshot(name):
         if cluster is not None:
             raise InvalidRequest(f"{name} is a single snapshot; omit --cluster")
@@ -78,19 +66,12 @@ async def choose_backup(
     def choose() -> str:
         catalog = Catalog(open_location(name))
         clusters = Clusters(catalog)
-        chosen = None
-        if cluster is not None or backup is None:
-            chosen = choose_cluster(clusters, identity, cluster, is_whole, name)
+        chosen = None if cluster is None else clusters.choose(cluster)
         found = catalog.select(backup, clusters.list_candidates(chosen))
-        owner = chosen or clusters.find_owner(found.id)
-        if backup is None and owner is not None:
-            found = _consider_last_copies(catalog, owner, found, table, is_whole)
-        if chosen is None and owner is not None:
+        if chosen is None and (owner := clusters.find_owner(found.id)) is not None:
             own = None if is_whole else clusters.find_running(identity)
             if _is_foreign(owner, identity, is_whole) or (own and found.id not in own.ids):
                 warn(name, f"{found.id} is a backup of another cluster, {owner}")
-        if backup is None and f"{found.id}/{SUMMARY}" in catalog.files[found.id]:
-            warn(name, f"{found.id} is followed by a log; for the later writes, add --at latest")
         return found.id
 
     return await asyncio.to_thread(choose)
@@ -99,7 +80,10 @@ async def choose_backup(
 def choose_cluster(
     clusters: Clusters, identity: Identity, cluster: str | None, is_whole: bool, name: str
 ) -> Cluster | None:
-    """Return the cluster to restore from. Raises InvalidRequest if it may be the wrong copy."""
+    """Return the cluster to restore from. Raises InvalidRequest if it may be the wrong copy.
+
+    In a shared location the default is the running cluster, or, if `is_whole`, the one it replaces.
+    """
     if cluster is not None:
         return clusters.choose(cluster)
     own = clusters.find_running(identity)
@@ -160,22 +144,6 @@ def read_backup(
 def _read_stripe(read: ReadRecords, stripe: int, stripes: int) -> Iterator[Row]:
     """A snapshot has no index, so each process reads all of it and skips the others' records."""
     return (row for row in read() if partition_of_key(row[0]) % stripes == stripe)
-
-
-def _consider_last_copies(
-    catalog: Catalog, cluster: Cluster, newest: Backup, table: str | None, is_whole: bool
-) -> Backup:
-    """Return the last backup with `table`. For a whole restore, warn about missing tables."""
-    if any(each["name"] == table for each in newest.snapshot.tables):
-        return newest
-    for name, last in find_last_copies(catalog.intact(cluster.ids)).items():
-        if table is not None and name in (table, name_items(table)):
-            warn(name, f"using {last.id}, the last backup from before it was left out or lost")
-            return last
-        if is_whole:
-            remedy = f"afterwards, restore it with --table {name} --backup {last.id}"
-            warn(name, f"{newest.id} lacks this table; {remedy}")
-    return newest
 
 
 def is_snapshot(name: str) -> bool:

@@ -175,9 +175,7 @@ def test_a_stalled_archive_is_reported_and_bounded_and_recovers(
     simulate(scenario, CALM._replace(node_limits=NodeLimits(archive_bytes_max=bound)))
 
 
-def test_a_standby_takes_over_the_same_span(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_standby_takes_over_the_same_span(tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         async with AsyncExitStack() as later:
             async with archiving(db, tmp_path) as first:
@@ -187,8 +185,7 @@ def test_a_standby_takes_over_the_same_span(
             await db.table("cart").put("b", 1)
             assert await restore_cart(db, tmp_path, await second.flush()) == {b"a", b"b"}
         assert len(await backups.list_periods(db, tmp_path)) == len(list_ids(tmp_path)) == 1
-        assert not await restore_cart(db, tmp_path, None)
-        assert "add --at latest" in caplog.text
+        assert await restore_cart(db, tmp_path, None) == {b"a", b"b"}
 
     simulate(scenario)
 

@@ -109,23 +109,6 @@ def test_latest_is_the_newest_state_after_the_clocks_were_set_back(tmp_path: Pat
 
 
 @pytest.mark.long
-def test_latest_warns_about_a_newer_backup(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def scenario(simulation: Simulation, db: Database) -> None:
-        async with archiving(db, tmp_path):
-            await restore_cart(db, tmp_path, "latest")
-        assert "is newer" not in caplog.text
-        await simulation.passing(1000)
-        await db.table("cart").put("k", 1)
-        newer = await backups.create_backup(db, tmp_path)
-        assert not await restore_cart(db, tmp_path, "latest")
-        assert f"{newer.id} is newer" in caplog.text
-
-    simulate(scenario)
-
-
-@pytest.mark.long
 def test_a_refusal_tells_a_time_that_is_not_stored_yet_from_a_future_one(tmp_path: Path) -> None:
     async def scenario(simulation: Simulation, db: Database) -> None:
         async with archiving(db, tmp_path, commit_interval_s=15) as archiver:

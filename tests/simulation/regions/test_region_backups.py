@@ -282,6 +282,8 @@ def test_a_lost_region_leaves_a_watermark_and_its_last_backup(tmp_path: Path) ->
         assert (done.items, get_regions(us, "cards")) == (len(KEYS), {"us": 3})
 
     async def restore(simulation: RegionSimulation, db: Database) -> None:
+        with pytest.raises(InvalidRequest, match=r"cards.*--backup"):
+            await backups.restore(db, tmp_path)
         assert not (await backups.restore(db, tmp_path / "partial")).differing
         assert await db.transactions.list_tables() == ["orders"]
         await check(db, ("session", "alarm"))

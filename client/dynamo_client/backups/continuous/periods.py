@@ -145,7 +145,7 @@ class Timeline:
         """
         periods = self.list_periods(table)
         if at is None and periods and not self.problems.keys() - self._list_ids_before_last():
-            return self._choose_latest(table, now_ms)
+            return self.choose_latest(table, now_ms)
         if at is None or not any(start <= at <= end for start, end in periods):
             raise self._refuse(at, table, periods, now_ms)
         at_ms = (at - _EPOCH) // _MS
@@ -157,8 +157,11 @@ class Timeline:
         )
         return self.spans[index], until_ms
 
-    def _choose_latest(self, table: str | None, now_ms: int) -> tuple[Span, int]:
-        """An older span that ends in the future was written before the clocks were set back."""
+    def choose_latest(self, table: str | None, now_ms: int) -> tuple[Span, int]:
+        """Return the last intact point of a table or cluster that has a period.
+
+        An older span that ends in the future was written before the clocks were set back.
+        """
         ends = [
             (intervals[-1][1], index)
             for index, span in enumerate(self.spans)

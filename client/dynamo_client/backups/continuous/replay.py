@@ -36,7 +36,7 @@ from dynamo_client.backups.continuous.periods import (
 )
 from dynamo_client.backups.continuous.span_writer import list_open_tables
 from dynamo_client.backups.continuous.spool import Spool
-from dynamo_client.backups.processes.pool import choose_processes, run_offline, split_partitions
+from dynamo_client.backups.processes.pool import run_offline, split_partitions
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.chains import ALL_PARTITIONS
 from dynamo_client.backups.repository.clusters import Clusters, identify
@@ -58,10 +58,8 @@ from dynamo_client.backups.snapshots.merger import merge_copies, name_items
 from dynamo_client.backups.sources import (
     ChooseProcesses,
     Source,
-    choose_backup,
     choose_cluster,
     is_snapshot,
-    open_source,
 )
 from dynamo_client.database import Database
 
@@ -118,8 +116,6 @@ async def open_point(
     time = parse_time(at, db.time_ms())
     timeline = await load_timeline(db, name, cluster, is_whole=table is None, is_own=is_own)
     span, until_ms = timeline.choose(time, table, read_clock_ms(db))
-    if time is None:
-        _warn_if_superseded(timeline, span, until_ms, table)
     return await asyncio.to_thread(
         replay_span, timeline.catalog, span, until_ms, keyring, table, choose
     )
@@ -137,24 +133,20 @@ def replay_span(
     return _Replay(catalog, span, keyring, table).run(until_ms, choose)
 
 
-async def open_backup_or_point(
-    db: Database,
-    name: str,
-    backup: str | None,
-    at: datetime | str | None,
-    cluster: str | None,
-    keyring: Keyring | None,
-    table: str | None = None,
-    processes: int | None = None,
-) -> Source:
-    """Read and verify what the options of a restore select. Raises DynamoError."""
-    choose = partial(choose_processes, db, processes)
-    if at is None:
-        backup = await choose_backup(db, name, backup, cluster, is_whole=table is None, table=table)
-        return await asyncio.to_thread(open_source, name, backup, keyring, choose)
-    if backup is not None:
-        raise InvalidRequest("--at chooses its backup itself; omit --backup")
-    return await open_point(db, name, at, keyring, table=table, cluster=cluster, choose=choose)
+def read_last_users(catalog: Catalog, span: Span, keyring: Keyring | None) -> bytes | None:
+    """Return the encoded users of a span's last point. Blocks. Raises DynamoError."""
+    backup = span.backup
+    catalog.read(backup, RECORDS, keyring)  # checks the key
+    current = saved = None
+    try:
+        for entry in read_entries(catalog.location, backup.id, span.summary, keyring):
+            if isinstance(entry, Schema):
+                current = entry.users
+            elif isinstance(entry, Point):
+                saved = current
+    except DamagedLog as error:
+        raise DamagedLog(f"{error}; --backup {backup.id} needs no log") from None
+    return saved
 
 
 def verify_log(catalog: Catalog, id: str, keyring: Keyring | None) -> int | None:
@@ -176,7 +168,7 @@ def verify_log(catalog: Catalog, id: str, keyring: Keyring | None) -> int | None
             location.replace(mark, b"%d\n" % last_ms)
         except LocationError as failure:
             warn(location.name, f"`dynamo backup list` will not show the damage: {failure}")
-        raise _add_remedy(error, last_ms) from None
+        raise _add_remedy(error, id, last_ms) from None
     if mark in catalog.files[id]:
         with suppress(LocationError):
             location.delete(mark)
@@ -257,7 +249,7 @@ class _Replay:
                 else:
                     self._spool_rows(entry.rows, wanted, ordinal)
         except DamagedLog as error:
-            raise _add_remedy(error, chosen[0].time_ms if chosen else 0) from None
+            raise _add_remedy(error, backup.id, chosen[0].time_ms if chosen else 0) from None
         if chosen is None:
             raise DamagedLog(f"the log of {backup.id} lacks a point that its summary lists")
         return chosen
@@ -340,16 +332,7 @@ class _Replay:
         )
 
 
-def _warn_if_superseded(timeline: Timeline, span: Span, until_ms: int, table: str | None) -> None:
-    """Warn if `latest` is older than a backup, as when the archiver gave way to a schedule."""
-    newest, end = timeline.catalog.intact(timeline.ids)[-1], to_datetime(until_ms)
-    names = {each["name"] for each in newest.snapshot.tables}
-    is_newer = newest is not span.backup and newest.taken > end
-    if is_newer and is_restorable(table, names, ()):
-        problem = f"the log ends at {format_time(end)}, and {newest.id} is newer"
-        warn(timeline.catalog.location.name, f"{problem}; to restore that backup, omit --at")
-
-
-def _add_remedy(error: DamagedLog, last_ms: int) -> DamagedLog:
+def _add_remedy(error: DamagedLog, id: str, last_ms: int) -> DamagedLog:
     before = f"{format_time(to_datetime(last_ms))} or earlier, or " if last_ms else ""
-    return DamagedLog(f"{error}; restore to {before}a time after the next backup")
+    remedy = f"restore to {before}a time after the next backup; --backup {id} needs no log"
+    return DamagedLog(f"{error}; {remedy}")

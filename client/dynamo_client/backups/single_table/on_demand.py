@@ -5,7 +5,7 @@ See design/transactions.md#dynamodb-backups.
 
 import re
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import PurePath
 from typing import Any
@@ -14,7 +14,6 @@ from msgspec import UNSET
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, InvalidRequest
-from dynamo.toolkit.inputs.errors import warn
 from dynamo.transactions.dynamodb.definition import (
     Capacity,
     IndexDefinition,
@@ -179,10 +178,32 @@ def choose_on_demand(
     files = open_location(location).list_files()
     if not any(find_id(file) and file.endswith(f"/{MANIFEST}") for file in files):
         return found.select(None, table)
-    for last in found.list_of(table)[-1:] if table else ():
-        remedy = f"to restore it instead, add --backup {last.stored.id}"
-        warn(location, f"{table} also has an on-demand backup as of {last.taken}; {remedy}")
     return None
+
+
+def refuse_if_superseded(
+    location: str, table: str, chosen: Manifest, keyring: Keyring | None
+) -> None:
+    """Raise InvalidRequest if the table has an on-demand backup that is newer. Blocks.
+
+    That backup is not simply taken instead, because it may be another cluster's.
+    """
+    if is_snapshot(location):
+        return
+    try:
+        found = OnDemandBackups(location, keyring).list_of(table)
+    except LocationOutage:
+        raise
+    except LocationError:
+        return
+    # The time of a cluster's backup is rounded down to a second.
+    taken = datetime.fromisoformat(chosen.taken)
+    if found and datetime.fromisoformat(found[-1].taken) >= taken + timedelta(seconds=1):
+        raise InvalidRequest(
+            f"{table} has an on-demand backup as of {found[-1].taken}, which is newer than the "
+            f"cluster's as of {chosen.taken}; add --backup {found[-1].stored.id} to restore it, or "
+            "choose the cluster's with --backup or --at"
+        )
 
 
 def _define_table(table: Members) -> TableDefinition:

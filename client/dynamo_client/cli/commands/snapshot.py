@@ -123,7 +123,10 @@ def restore_(
         str,
         typer.Argument(metavar="DIR", help="A snapshot, or the location of backups."),
     ] = "",
-    backup: BackupId = None,
+    backup: Annotated[
+        str | None,
+        typer.Option(metavar="ID", help="A backup's id, number or ARN: that one, without its log."),
+    ] = None,
     at: Annotated[
         str | None,
         typer.Option(
@@ -166,6 +169,7 @@ def restore_(
 ) -> None:
     """Restore a snapshot or backup into a new cluster of any size. Run it again to resume.
 
+    Without --backup or --at, it restores the newest state, including a continuous backup's log.
     The cluster serves nobody until it has finished. With --table, only that table is closed.
     """
     if not (directory or abort):

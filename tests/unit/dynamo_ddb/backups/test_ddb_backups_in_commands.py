@@ -11,7 +11,10 @@ from drivers.ddb_backups import EVERY_TYPE, back_up, draw_name, read_items, rest
 from drivers.ddb_clients import Client, build_index, create_client, create_table, refused, wire
 from typer.testing import CliRunner
 
+from dynamo.errors import InvalidRequest
 from dynamo_client import sync, sync_backups
+from dynamo_client.backups.single_table.on_demand import refuse_if_superseded
+from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.cli import app
 from dynamo_ddb.backups.options import BackupOptions, temporary_backups
 from dynamo_ddb.threaded import ThreadedGateway
@@ -89,7 +92,6 @@ def test_they_are_listed_and_verified_but_not_pruned(
     options: BackupOptions,
     dynamo: Any,
     tmp_path: Path,
-    caplog: pytest.LogCaptureFixture,
 ) -> None:
     table = create_table(ddb)
     ddb.put_item(TableName=table, Item=wire(pk="saved"))
@@ -114,8 +116,10 @@ def test_they_are_listed_and_verified_but_not_pruned(
     assert (len(report["backups"]), len(report["on_demand"])) == (1, 1)
     restoring = ("restore", tmp_path, "--table", table, "--as")
     assert dynamo(*restoring, draw_name()).stdout.startswith("2 items")
-    assert f"--backup {id}" in caplog.text
     assert dynamo(*restoring, draw_name(), "--backup", id).stdout.startswith("1 items")
+    older = Manifest("2020-01-01T00:00Z", "", 0, [], {}, {})
+    with pytest.raises(InvalidRequest, match=f"--backup {id}"):
+        refuse_if_superseded(str(tmp_path), table, older, None)
 
 
 @pytest.mark.rotating
