@@ -313,7 +313,7 @@ class SecurityConfig:
     console: ConsoleConfig = field(default_factory=ConsoleConfig)
     plaintext_copies: bool = False
     """Let snapshots and backups of an encrypted node be unencrypted without `--plaintext`, with a
-    warning. `up --dynamodb-port` sets it, because it encrypts a new cluster unasked."""
+    warning."""
 
     def __post_init__(self) -> None:
         if type(self.plaintext_copies) is not bool:

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from dynamo.errors import DynamoError, StorageFailed
 from dynamo.storage.system import preallocate, sync_data, sync_file
-from dynamo.toolkit.process.files import close_lock, open_lock
+from dynamo.toolkit.process.files import PRIVATE_DIRECTORY, close_lock, open_lock, open_private
 
 SECTOR_BYTES = 512
 """The unit that a disk writes atomically."""
@@ -138,7 +138,7 @@ class OsFiles:
         if size > self.free_bytes():
             raise DiskFull(f"cannot create {path}: {os.strerror(errno.ENOSPC)}")
         try:
-            handle = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o644)
+            handle = open_private(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC)
             try:
                 reserved = preallocate(handle, size)
                 offset = size if reserved and not written else 0
@@ -266,7 +266,7 @@ def require_in_place(file: str, opened: os.stat_result) -> None:
 
 
 def make_directory(path: str) -> None:
-    """Durably create a directory and its parents. Raises StorageFailed."""
+    """Durably create a private directory and its parents. Raises StorageFailed."""
     missing = []
     ancestor = os.path.abspath(path)
     while not os.path.isdir(ancestor):
@@ -274,7 +274,7 @@ def make_directory(path: str) -> None:
         ancestor = os.path.dirname(ancestor)
     try:
         for directory in reversed(missing):
-            os.mkdir(directory)
+            os.mkdir(directory, PRIVATE_DIRECTORY)
             sync_names(os.path.dirname(directory))
     except OSError as error:
         raise _translated(error, "make", path) from error

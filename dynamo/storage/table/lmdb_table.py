@@ -28,6 +28,7 @@ from dynamo.storage.table.port import AFTER_ALL_KEYS, Items, TableUsage, ViewOwn
 from dynamo.storage.table.reader_gate import ENTER_WAIT_S, ReaderGate
 from dynamo.storage.table.repack_budget import RepackBudget
 from dynamo.storage.table.views import OldRow, TableView
+from dynamo.toolkit.process.files import PRIVATE_DIRECTORY
 
 MAP_BYTES = 1 << 40
 """Address space, not disk: the file grows as pages are used."""
@@ -470,6 +471,7 @@ class LmdbTable:
                 return lmdb.open(
                     self.path,
                     map_size=self._map_bytes,
+                    mode=PRIVATE_DIRECTORY,  # LMDB's files get it without the x bit
                     max_dbs=8,
                     max_readers=16,
                     readahead=False,

@@ -1,9 +1,14 @@
-"""Directory locks, and atomic file operations that survive a power loss and raise OSError."""
+"""Directory locks, and atomic file operations that survive a power loss and raise OSError.
+
+Whatever holds users' data or secrets is created private, whatever the umask. The umask itself
+belongs to the program that has imported the library.
+"""
 
 import errno
 import io
 import os
 import secrets
+import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +22,8 @@ if sys.platform != "win32":
 UNSYNCED_BYTES = 4 << 20
 """Written to a large file between syncs. Raising it: each sync delays other processes' longer."""
 BUFFER_BYTES = 256 << 10
+PRIVATE_FILE = 0o600
+PRIVATE_DIRECTORY = 0o700
 
 
 def write_atomically(file: Path, text: str) -> None:
@@ -36,39 +43,77 @@ def create_file(file: Path, content: bytes, mode: int = 0o666) -> None:
 
 def create_private_file(file: Path, content: bytes) -> None:
     """Like `create_file`, but only the owner can read the file."""
-    create_file(file, content, 0o600)
+    create_file(file, content, PRIVATE_FILE)
 
 
 def overwrite_private_file(file: Path, content: bytes) -> None:
     """Atomically create or replace a file that only the caller can read."""
-    with _stage(file, content, 0o600) as temporary:
+    with _stage(file, content, PRIVATE_FILE) as temporary:
         os.replace(temporary, file)
 
 
 def replace_private_file(file: Path, content: bytes) -> None:
     """Atomically replace a file. Its owner and group can still read it, but no other user."""
     old = file.stat()
-    with _stage(file, content, 0o600) as temporary:
+    with _stage(file, content, PRIVATE_FILE) as temporary:
         if sys.platform != "win32":
             os.chown(temporary, old.st_uid, old.st_gid)
         temporary.chmod(old.st_mode & 0o640)
         os.replace(temporary, file)
 
 
-def create_directory(directory: Path) -> None:
+def create_directory(directory: Path, mode: int = 0o777) -> None:
     """Create a directory and its missing parents. Other processes may do so concurrently."""
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(mode, parents=True, exist_ok=True)
     for path in missing:
         sync_path(path.parent)
 
 
+def create_private_directory(directory: Path) -> None:
+    """Create a directory that only the caller can enter, or make an existing one so.
+
+    A directory that other users share, such as /tmp or /srv, keeps its mode. The caller must
+    therefore also make private what it puts there.
+    """
+    create_directory(directory, PRIVATE_DIRECTORY)
+    with suppress(OSError):
+        if not _is_shared(directory):
+            restrict_to_owner(directory)
+
+
+def _is_shared(directory: Path) -> bool:
+    status = directory.stat()
+    entries = (each for each in directory.iterdir() if each.name != "lost+found")
+    is_sticky = bool(status.st_mode & stat.S_ISVTX)
+    return is_sticky or any(each.lstat().st_uid != status.st_uid for each in entries)
+
+
+def restrict_to_owner(path: Path) -> None:
+    """Take all access from the group and other users, if the path exists and is the caller's.
+
+    It never fails: a container's volume often belongs to root, and some file systems have no modes.
+    """
+    if sys.platform != "win32":
+        with suppress(OSError):
+            status = path.stat()
+            if status.st_uid == os.geteuid() and status.st_mode & 0o077:
+                path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
+
+
+def open_private(file: Path | str, flags: int) -> int:
+    """An `opener` for `open`: only the caller can read a file that it creates."""
+    return os.open(file, flags, PRIVATE_FILE)
+
+
 def open_large_file(file: Path, *, append: bool = False) -> BinaryIO:
-    """Open a file for writing, and sync it as it grows. The caller must still sync its end.
+    """Open a private file for writing, and sync it as it grows. The caller must sync its end.
 
     A single sync of all of it would stall the log of a node that uses the same disk.
     """
-    return io.BufferedWriter(_SyncingFile(file, "a" if append else "w"), BUFFER_BYTES)
+    restrict_to_owner(file)
+    raw = _SyncingFile(file, "a" if append else "w", opener=open_private)
+    return io.BufferedWriter(raw, BUFFER_BYTES)
 
 
 class _SyncingFile(io.FileIO):
@@ -113,14 +158,14 @@ def _sync_descriptor(descriptor: int) -> None:
 
 @contextmanager
 def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) -> Iterator[None]:
-    """Create and lock the directory of `lock_file`, or raise `error_type`.
+    """Create the directory of `lock_file`, make it private and lock it, or raise `error_type`.
 
     `holder` names this kind of process in the error. The kernel releases the lock when the process
     exits. The file is never removed, because two processes could then lock different inodes.
     """
     directory = lock_file.parent
     try:
-        create_directory(directory)
+        create_private_directory(directory)
         descriptor = open_lock(lock_file)
     except OSError as error:
         reason = "it is a file, not a directory" if directory.is_file() else error.strerror
@@ -143,7 +188,7 @@ def lock_directory(lock_file: Path, holder: str, error_type: type[Exception]) ->
 
 def open_lock(file: Path | str) -> int:
     """Open or create a file for `flock`. A forked child does not keep the lock."""
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o644)
+    descriptor = open_private(file, os.O_RDWR | os.O_CREAT)
     _LOCKS.add(descriptor)
     return descriptor
 

@@ -10,14 +10,13 @@ from pathlib import Path
 from dynamo.config import ClusterConfig, NodeLimits, builtin
 from dynamo.errors import InvalidRequest, StorageFailed
 from dynamo.storage.files import DirectoryInUse
-from dynamo.toolkit.process.files import create_directory, lock_directory
+from dynamo.toolkit.process.files import PRIVATE_DIRECTORY, create_directory, lock_directory
 from dynamo_node.config.loader import load
 from dynamo_node.embedded.shared.control import wait_for_unused_node
 from dynamo_node.embedded.shared.sockets import SOCKET
 from dynamo_node.local.cluster_directory import LOCK, ClusterDirectory
 from dynamo_node.runtime.directory import CLUSTER_ID, claim_directory
 
-PRIVATE = 0o700
 LIMITS = NodeLimits(watch_writes_max=10_000, watch_bytes_max=512 << 10)
 """A server's history for change streams would take 50 MB, even if the store has a single item."""
 _OWN_NAMES = (LOCK, SOCKET, CLUSTER_ID, "founding", "n1", "lost+found")
@@ -87,7 +86,7 @@ def make_private(directory: ClusterDirectory) -> None:
         raise InvalidRequest(f"the path {str(path)!r} is not valid UTF-8; choose another directory")
     if path.exists() and not path.is_dir():
         raise InvalidRequest(f"{path} is a file; an embedded store needs a directory")
-    create_directory(path)
+    create_directory(path, PRIVATE_DIRECTORY)
     status = path.stat()
     if status.st_uid != os.geteuid():
         raise InvalidRequest(
@@ -100,8 +99,8 @@ def make_private(directory: ClusterDirectory) -> None:
         raise InvalidRequest(
             f"{path} holds {min(foreign)} but no embedded store; choose an empty or new directory"
         )
-    if stat.S_IMODE(status.st_mode) != PRIVATE:
-        path.chmod(PRIVATE)
+    if stat.S_IMODE(status.st_mode) != PRIVATE_DIRECTORY:
+        path.chmod(PRIVATE_DIRECTORY)
 
 
 def _require_embeddable(path: Path, config: ClusterConfig) -> None:

@@ -37,6 +37,7 @@ from dynamo_node.local.secure import (
 )
 from dynamo_node.local.written_tables import WrittenTables
 from dynamo_node.runtime.assembly import running_node
+from dynamo_node.runtime.directory import restrict_data
 from dynamo_node.runtime.node import Node
 
 READY_POLL_S = 0.005
@@ -60,7 +61,7 @@ class LocalCluster:
 
         `config` replaces the built-in configuration; its ports and directories are ignored.
         `secure` does what `dynamo-node up --secure` does; connect with `tls=cluster.tls`.
-        `encrypted` only gives the nodes a key file, as `up --dynamodb-port` does.
+        `encrypted` only gives the nodes a key file, and sets `security.plaintext_copies`.
         `regions`, such as "eu,us", gives the built-in cluster `nodes` nodes in each.
         Starting raises ConfigError if `path` holds a cluster of other nodes.
         """
@@ -75,7 +76,7 @@ class LocalCluster:
             create_secrets(self.config, self._secrets)
         elif encrypted:
             directory = self._path or _create_temporary_directory(self)
-            self.config = encrypt_config(self.config, directory)
+            self.config = encrypt_config(self.config, directory, plaintext_copies=True)
             create_key(self.config, directory)
         self._running: dict[str, AsyncExitStack] = {}
         self._nodes: dict[str, Node] = {}
@@ -185,6 +186,8 @@ class LocalCluster:
             )
 
     async def _start_node(self, name: str, *, bootstrap: bool) -> None:
+        if self._path is not None:
+            restrict_data(self._path / name)
         stack = AsyncExitStack()
         running = running_node(self.config, name, bootstrap=bootstrap, has_small_log=True)
         self._nodes[name] = await stack.enter_async_context(running)

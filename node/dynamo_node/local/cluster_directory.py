@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, ConfigError, SecurityConfig
-from dynamo.toolkit.process.files import lock_directory, write_atomically
+from dynamo.toolkit.process.files import create_private_directory, lock_directory, write_atomically
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
 from dynamo_node.embedded.shared.control import wait_for_unused_node
@@ -70,7 +70,7 @@ class ClusterDirectory:
         nodes. Raises ConfigError if the directory holds another cluster, and CannotStart if the
         data of all its nodes is lost.
         """
-        self.path.mkdir(parents=True, exist_ok=True)
+        create_private_directory(self.path)
         saved = load(self.config_file) if self.config_file.exists() else None
         if grows and saved is None:
             raise ConfigError("--grow", f"{self._display_path} holds no cluster; check --data")
@@ -79,7 +79,8 @@ class ClusterDirectory:
             if requested.security == SecurityConfig() and self._was_secured(saved):
                 requested = secure_config(requested, self.path)
             elif self._was_encrypted(saved):
-                requested = encrypt_config(requested, self.path)
+                allowed = saved.security.plaintext_copies
+                requested = encrypt_config(requested, self.path, plaintext_copies=allowed)
             self._founders = self._read_names("founding")
             self._require_surviving_node(requested)
             unfinished, before = self._read_names("growing"), {node.name for node in saved.nodes}
@@ -96,7 +97,7 @@ class ClusterDirectory:
         )
         if is_secured(config, self.path):
             create_secrets(config, self.path)
-        elif config.security.plaintext_copies:
+        else:
             create_key(config, self.path)
         if config != saved:  # An embedded store must open on a full disk too.
             if self.added:
@@ -124,7 +125,7 @@ class ClusterDirectory:
 
     def _was_encrypted(self, saved: ClusterConfig) -> bool:
         key_file = str(key_path(Path(saved.nodes[0].data).parent))
-        return saved.security.plaintext_copies and saved.security.encryption_key_file == key_file
+        return saved.security.encryption_key_file == key_file and not self._was_secured(saved)
 
     def _require_surviving_node(self, requested: ClusterConfig) -> None:
         nodes = [node.name for node in requested.nodes]

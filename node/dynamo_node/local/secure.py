@@ -41,12 +41,20 @@ def secure_config(config: ClusterConfig, directory: Path) -> ClusterConfig:
     return replace(config, security=security)
 
 
-def encrypt_config(config: ClusterConfig, directory: Path) -> ClusterConfig:
-    """Return `config` with a key under `directory`, unless it has one."""
+def encrypt_config(
+    config: ClusterConfig, directory: Path, *, plaintext_copies: bool = False
+) -> ClusterConfig:
+    """Return `config` with a key under `directory`, unless it has one.
+
+    `plaintext_copies` also turns on that setting.
+    """
     if config.security.encryption_key_file:
         return config
-    key_file = str(key_path(directory))
-    security = replace(config.security, encryption_key_file=key_file, plaintext_copies=True)
+    security = replace(
+        config.security,
+        encryption_key_file=str(key_path(directory)),
+        plaintext_copies=plaintext_copies or config.security.plaintext_copies,
+    )
     return replace(config, security=security)
 
 

@@ -7,12 +7,13 @@ from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 
-from dynamo.config import LOCAL_ID, ConfigError, check_cluster_id
+from dynamo.config import LOCAL_ID, WORKER_DIRECTORY, ConfigError, check_cluster_id
 from dynamo.model.types import NodeId
 from dynamo.toolkit.process.files import (
     create_directory,
     create_file,
     lock_directory,
+    restrict_to_owner,
     write_atomically,
 )
 
@@ -33,18 +34,36 @@ CLUSTER_ID = "cluster-id"
 """The file next to the node directories that holds the cluster id."""
 _OWNER = "owner"
 """The file in a node's directory that holds `NAME of cluster ID`."""
+_DATA = (
+    "log-*",
+    "table",
+    "damaged-*",
+    "recovered-*",
+    "quarantining",
+    "rewrit*",
+    f"{WORKER_DIRECTORY}*",
+)
+"""The entries of a node's directory that hold records."""
 
 
 @contextmanager
 def node_directory(directory: Path) -> Iterator[None]:
-    """Lock a node's directory and keep `node.pid` in it. Raises CannotStart."""
+    """Lock a node's directory, make it private and keep `node.pid` in it. Raises CannotStart."""
     with lock_directory(directory / "node.lock", "node", CannotStart):
+        restrict_data(directory)
         pid = directory / "node.pid"
         write_atomically(pid, f"{os.getpid()}\n")
         try:
             yield
         finally:
             pid.unlink(missing_ok=True)
+
+
+def restrict_data(directory: Path) -> None:
+    """Make a node's records private, even in a shared directory or a volume that root owns."""
+    for pattern in _DATA:
+        for path in directory.glob(pattern):
+            restrict_to_owner(path)
 
 
 def is_owned(directory: Path) -> bool:

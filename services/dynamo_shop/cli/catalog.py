@@ -21,6 +21,7 @@ import httpx
 import typer
 
 from dynamo.toolkit.process.extras import format_install_line
+from dynamo.toolkit.process.files import open_private
 from dynamo.toolkit.terminal import escape_controls
 from dynamo_protos.shop import search_pb2, search_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesResponse
@@ -195,7 +196,8 @@ def export_products(
     rows: Iterable[Sequence[Cell]] = export.list_rows()
     if file:
         with TemporaryDirectory(dir=file.parent) as scratch:
-            with (staged := Path(scratch, file.name)).open("wb") as output:
+            staged = Path(scratch, file.name)
+            with open(staged, "wb", opener=open_private) as output:
                 writers[file.suffix.lower()](rows, output)
             staged.replace(file)
     else:

@@ -27,7 +27,7 @@ from processes.cluster_process import ClusterProcess, free_port, until
 from processes.gateway_process import GatewayProcess
 from prometheus_client.parser import text_string_to_metric_families
 
-from dynamo_client import Tls, connect
+from dynamo_client import InvalidRequest, Tls, connect
 from dynamo_client.backups.keys import choose_keyring
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
@@ -59,7 +59,7 @@ async def test_the_gateway_of_up_keeps_tables_in_the_first_region(tmp_path: Path
 
 
 @pytest.mark.long
-async def test_up_encrypts_a_new_cluster_and_no_command_needs_the_key(tmp_path: Path) -> None:
+async def test_up_encrypts_a_new_cluster_and_refuses_unencrypted_copies(tmp_path: Path) -> None:
     data, options = tmp_path / "data", ("--dynamodb-port", str(free_port(1)))
     async with ClusterProcess(data, 1, *options) as cluster:
         with closing(create_client(cluster.facts["dynamodb"]["endpoint"])) as ddb:
@@ -74,7 +74,8 @@ async def test_up_encrypts_a_new_cluster_and_no_command_needs_the_key(tmp_path: 
 
     async with ClusterProcess(data, 1) as cluster, connect(cluster.seeds, timeout_ms=10_000) as db:
         assert "encryption" in (await db.status())["nodes"]["n1"]["disk"]
-        assert await choose_keyring(db, None, plaintext=False) is None
+        with pytest.raises(InvalidRequest, match="--plaintext"):
+            await choose_keyring(db, None, plaintext=False)
 
 
 async def test_up_restarts_its_gateway_and_another_can_join(tmp_path: Path) -> None:

@@ -52,7 +52,11 @@ def test_only_a_new_directory_is_encrypted_and_it_stays_so(tmp_path: Path) -> No
     moved = (tmp_path / "new").rename(tmp_path / "moved")
     security = ClusterDirectory(moved).adopt(builtin()).security
     assert Path(security.encryption_key_file).read_bytes() == key
-    assert security.plaintext_copies
+    assert not security.plaintext_copies
+
+    allowing = replace(builtin(), security=replace(builtin().security, plaintext_copies=True))
+    ClusterDirectory(moved).adopt(allowing)
+    assert ClusterDirectory(moved).adopt(builtin()).security.plaintext_copies
 
     ClusterDirectory(moved).adopt(secure_config(builtin(), moved))
     security = ClusterDirectory(moved).adopt(builtin(), encrypts_new=True).security

@@ -30,7 +30,14 @@ from dynamo.encryption.keyring import Keyring, read_key_id
 from dynamo.errors import CorruptData, InvalidRequest
 from dynamo.model.types import ItemKey
 from dynamo.toolkit.inputs.json_files import check_json_size, read_json
-from dynamo.toolkit.process.files import create_private_file, open_large_file, sync_file, sync_path
+from dynamo.toolkit.process.files import (
+    PRIVATE_DIRECTORY,
+    create_private_file,
+    open_large_file,
+    open_private,
+    sync_file,
+    sync_path,
+)
 from dynamo_client.backups.regions.scope import Scope
 
 FORMAT, PLAIN_KEYS_FORMAT, ENCRYPTED_FORMAT = 1, 2, 3
@@ -120,7 +127,7 @@ def new_snapshot(
         raise InvalidRequest(f"{name} exists already; choose a new directory")
     try:
         shutil.rmtree(partial, ignore_errors=True)  # left by an interrupted run
-        partial.mkdir(parents=True)
+        partial.mkdir(PRIVATE_DIRECTORY, parents=True)
         try:
             with open_large_file(partial / RECORDS) as file:
                 records = RecordWriter(file, keyring)
@@ -130,7 +137,7 @@ def new_snapshot(
             manifest = records.complete_manifest(manifest)
             if users is not None:
                 create_private_file(partial / USERS, _encode_users(users, manifest, keyring))
-            with (partial / MANIFEST).open("wb") as file:
+            with open(partial / MANIFEST, "wb", opener=open_private) as file:
                 file.write(encode_fields(manifest.as_fields()))
                 sync_file(file)
             sync_path(partial)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import tantivy
 
+from dynamo.toolkit.process.files import create_private_directory
 from dynamo_protos.shop import catalog_pb2
 from dynamo_shop.domain.money import from_message
 from dynamo_shop.services.search.offers import OfferIds
@@ -27,7 +28,7 @@ class ProductIndex:
         path = directory / _LAYOUT if directory else None
         self._cursor_file = path / "cursor" if path else None
         if path:
-            path.mkdir(parents=True, exist_ok=True)
+            create_private_directory(path)
             if not tantivy.Index.exists(str(path)):
                 (path / "cursor").unlink(missing_ok=True)
         self._index = tantivy.Index(build_schema(), str(path) if path else None)

@@ -23,6 +23,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from dynamo.toolkit.process.files import create_private_directory, open_private
 from dynamo_shop.domain.errors import InProgress, InvalidArgument, NotFound, UnreadableValue
 
 Row = tuple[Any, ...]
@@ -159,7 +160,9 @@ class ParquetWriter:
 @contextmanager
 def open_writer(directory: Path) -> Iterator[ParquetWriter]:
     """Create and lock the directory. Raises InProgress or OSError."""
-    directory.mkdir(parents=True, exist_ok=True)
+    create_private_directory(directory)
+    for name in DATASETS:
+        create_private_directory(directory / name)
     with (directory / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -170,7 +173,6 @@ def open_writer(directory: Path) -> Iterator[ParquetWriter]:
             writer.forget_cursors()  # refill deleted datasets
         writer.upgrade()
         for name in missing:
-            (directory / name).mkdir(exist_ok=True)
             writer.append(name, [])
         yield writer
 
@@ -225,7 +227,7 @@ def _write_table(file: Path, table: Any) -> None:
 
 def _write_atomically(file: Path, data: bytes) -> None:
     partial = file.with_name("partial")
-    with partial.open("wb") as out:
+    with open(partial, "wb", opener=open_private) as out:
         out.write(data)
         out.flush()
         os.fsync(out.fileno())

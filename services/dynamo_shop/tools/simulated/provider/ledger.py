@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
 
+from dynamo.toolkit.process.files import PRIVATE_FILE, restrict_to_owner
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, Indeterminate, ShopError
 from dynamo_shop.domain.money import Money
 from dynamo_shop.tools.simulated.provider.logic import Entry, Request, process_request
@@ -54,12 +55,13 @@ class Ledger:
         self._writer: asyncio.Task[None] | None = None
         self._thread = ThreadPoolExecutor(1, "ledger")
         try:
+            _make_private(file)
             self._connection = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
             with ExitStack() as unless_usable:
                 unless_usable.callback(self._connection.close)
                 self._initialize()
                 unless_usable.pop_all()
-        except sqlite3.Error as error:
+        except (sqlite3.Error, OSError) as error:
             raise CannotServe(f"{file} cannot be used as a ledger: {error}") from error
 
     def _initialize(self) -> None:
@@ -182,3 +184,11 @@ def _from_row(number: int, key: str, payment_id: str, kind: str, *rest: Any) -> 
     money = Money.of(currency, amount)
     request = Request(key, payment_id, kind, money, card_token, last_four, answer)
     return NumberedEntry(number, Entry(request, *outcome))
+
+
+def _make_private(file: Path) -> None:
+    """SQLite gives a new log the mode of the database, but a crash may have left an old one."""
+    if not file.exists():
+        file.touch(PRIVATE_FILE)
+    for suffix in ("", "-wal", "-shm"):
+        restrict_to_owner(Path(f"{file}{suffix}"))

@@ -8,6 +8,7 @@ import re
 from email.parser import BytesHeaderParser
 from pathlib import Path
 
+from dynamo.toolkit.process.files import create_private_directory, open_private, restrict_to_owner
 from dynamo_shop.domain.errors import LimitExceeded
 
 MAILS_MAX = 100_000
@@ -23,8 +24,10 @@ class Mailbox:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        directory.mkdir(parents=True, exist_ok=True)
+        create_private_directory(directory)
         self.names = {file.name for file in directory.glob("*.eml")}
+        for name in self.names:
+            restrict_to_owner(directory / name)
 
     def save(self, mail: bytes) -> int:
         """Save an email and return its delivery count. Raises LimitExceeded or OSError."""
@@ -35,7 +38,8 @@ class Mailbox:
         if name in self.names and file.exists():
             count += deliveries(file)
         temporary = file.with_suffix(".new")
-        temporary.write_bytes(b"%b%d\r\n%b" % (_COUNT, count, mail))
+        with open(temporary, "wb", opener=open_private) as output:
+            output.write(b"%b%d\r\n%b" % (_COUNT, count, mail))
         temporary.replace(file)
         self.names.add(name)
         return count
