@@ -134,7 +134,7 @@ def _describe_arguments(bound: inspect.BoundArguments, *, is_exact: bool) -> lis
         if parameter.kind is parameter.VAR_KEYWORD and name in bound.arguments:
             value = sorted(value.items())
         try:
-            described.append((name, _describe(value, is_exact=is_exact)))
+            described.append((name, describe_value(value, is_exact=is_exact)))
         except (InvalidRequest, RecursionError) as error:
             if value is not parameter.default:  # a default is a part of the function's identity
                 raise InvalidRequest(f"cannot memoize by `{name}`: {error}") from None
@@ -203,7 +203,7 @@ def _describe_bound(value: Any) -> object:
         return "name", getattr(value, "__module__", None), ascii(value)
     if kind in (int, datetime, time, *_SCALARS) or issubclass(kind, Enum | PurePath):
         with suppress(InvalidRequest):  # an enum's value may be anything
-            return _describe(value)
+            return describe_value(value)
     raise _NoIdentity(f"it or a decorator binds an object of the type {kind.__name__}")
 
 
@@ -245,7 +245,7 @@ def _list_parts(function: FunctionType) -> tuple[object, ...]:
     return function.__code__, function.__defaults__, keyword_defaults, closure, attributes
 
 
-def _describe(value: Any, *, is_exact: bool = True) -> tuple[str, object]:
+def describe_value(value: Any, *, is_exact: bool = True) -> tuple[str, object]:
     """Unless `is_exact`, ignore the modules of types and the order of dicts."""
     kind = type(value)
     name = f"{kind.__module__}.{kind.__qualname__}" if is_exact else kind.__qualname__
@@ -254,7 +254,7 @@ def _describe(value: Any, *, is_exact: bool = True) -> tuple[str, object]:
 
 def _describe_content(value: Any, *, is_exact: bool) -> object:
     kind = type(value)
-    describe = partial(_describe, is_exact=is_exact)
+    describe = partial(describe_value, is_exact=is_exact)
     if kind is int:
         return hex(value)  # repr refuses huge ones
     if kind in _SCALARS or isinstance(value, PurePath):

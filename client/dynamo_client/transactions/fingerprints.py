@@ -15,7 +15,7 @@ from dynamo.errors import InvalidRequest
 from dynamo.model.update_results import Delete, Keep
 from dynamo.transactions.engine.commit import Target
 from dynamo.transactions.values import Update
-from dynamo_client._requests.call_keys import _describe as describe_value
+from dynamo_client._requests.call_keys import describe_value
 
 _NAMED = FunctionType, BuiltinFunctionType, type, ModuleType
 
@@ -51,7 +51,7 @@ def _describe(value: Any) -> object:
         return value.__name__, _describe(value.__self__)
     if isinstance(value, Keep | Delete | slice) or value is ...:
         return repr(value)
-    return value.__name__ if isinstance(value, _NAMED) else describe_value(value)
+    return value.__name__ if isinstance(value, _NAMED) else describe_value(value, is_exact=False)
 
 
 def _describe_global(value: Any) -> object:
