@@ -4,7 +4,7 @@
 #   dynamo-node run --config cluster.yml --name n1     one node, in the foreground
 #
 # For several hosts: set a unique id (openssl rand -hex 16) and each node's address, then copy this
-# file to every host. On a network that you do not trust, see docs/operate/security.md.
+# file to every host. Beyond loopback, a node needs TLS; see docs/operate/deployment.md.
 
 cluster:
   name: local

@@ -133,7 +133,7 @@ class NodeConfig:
     metrics_port: int = 0
     """HTTP port for /console, /metrics and /health; 0 means `port` + 200."""
     address: str = "127.0.0.1"
-    """Advertised address. Use a non-loopback address only on a trusted network."""
+    """Advertised address. Beyond loopback it needs `security.tls` or `--allow-unauthenticated`."""
     listen_address: str = ""
     """Address to bind, if it differs from `address` (containers, NAT, proxies)."""
     listen_port: int = 0

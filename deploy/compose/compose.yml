@@ -23,6 +23,8 @@ x-node: &node
   <<: *dynamo
   configs: [{source: cluster, target: /etc/dynamo/cluster.yml}]
   environment:
+    # Only this machine and these containers reach the nodes. Use secure/compose.yml before you publish a port to others.
+    DYNAMO_NODE_ALLOW_UNAUTHENTICATED: "1"
     # Once the cluster exists, this keeps empty nodes from founding a second one.
     # DYNAMO_NODE_JOIN: n1:7400,n2:7400,n3:7400
     # Docker restarts a container that exits, but not one that is unhealthy.

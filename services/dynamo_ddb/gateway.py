@@ -1,7 +1,6 @@
 """Assembles a gateway: the listener, the service and the background work."""
 
 import asyncio
-import ipaddress
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Any, NamedTuple
 import structlog
 
 from dynamo.protocol import V_NODE_TRANSACTIONS
+from dynamo.toolkit.process.exposure import check_unauthenticated_listener, is_exposed
 from dynamo.toolkit.process.listening import describe_loopback_name, format_address
 from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo_client import AccessDenied, Database, DynamoError, InvalidCertificate, InvalidRequest
@@ -123,28 +123,18 @@ async def running_gateway(
 
 
 def _check_exposure(listener: Listener, *, is_authenticated: bool) -> None:
-    try:
-        is_loopback = ipaddress.ip_address(listener.host).is_loopback
-    except ValueError:
-        is_loopback = listener.host == "localhost"
-    if listener.allows_unauthenticated:
-        if is_authenticated:
-            raise InvalidRequest(
-                "--allow-unauthenticated cannot be used: the cluster has authorization; omit it"
-            )
-        if not is_loopback:
-            structlog.get_logger().warning(
-                "no authentication: anyone who reaches this port can read and delete every table",
-                address=format_address(listener.host, listener.port),
-            )
-        return
-    if not is_loopback and not is_authenticated:
-        raise InvalidRequest(
-            f"cannot listen on {listener.host!r}: the cluster has no authorization, so the gateway "
-            "would accept any key; listen on 127.0.0.1, secure the cluster or, for development "
-            "in a container, pass --allow-unauthenticated"
+    if not is_authenticated:
+        check_unauthenticated_listener(
+            listener.host,
+            is_allowed=listener.allows_unauthenticated,
+            problem="the cluster has no authorization, so any key can read and delete every table",
+            remedy="secure the cluster",
         )
-    if not is_loopback and listener.https_cert is None and not listener.allows_http:
+    elif listener.allows_unauthenticated:
+        raise InvalidRequest(
+            "--allow-unauthenticated cannot be used: the cluster has authorization; omit it"
+        )
+    elif listener.https_cert is None and not listener.allows_http and is_exposed(listener.host):
         raise InvalidRequest(
             f"cannot listen on {listener.host!r} without TLS; pass --https-cert, or --allow-http "
             "behind a proxy that terminates TLS"

@@ -7,8 +7,9 @@
 x-node: &node
   depends_on: {secrets: {condition: service_completed_successfully}}
   volumes: ["secrets:/var/lib/dynamo-secrets:ro"]
-  # For `docker compose exec n1 dynamo …`.
   environment:
+    DYNAMO_NODE_ALLOW_UNAUTHENTICATED: "0"
+    # For `docker compose exec n1 dynamo …`.
     DYNAMO_TLS_CA: /var/lib/dynamo-secrets/certs/ca.crt
     DYNAMO_TLS_CERT: /var/lib/dynamo-secrets/certs/client.root.crt
 

@@ -50,16 +50,18 @@ placement:
   tolerations: []
   priorityClassName: ""
 
-# The chart only refers to Secrets, so that no key is stored in a Helm release.
+# No key is stored in the Helm release. Without `secretName`, a hook creates the Secrets RELEASE-tls-*.
 tls:
-  secretName: "" # ca.crt, tls.crt and tls.key of a node certificate for `*`; empty: no TLS
-  adminSecretName: "" # the same files of an administrator's certificate, for the upgrade hooks
-  mode: required # optional while migrating
-authorization: disabled # permissive or required; needs TLS
+  # required: clients must authenticate. With `disabled`, and with `optional` (for migrating), anyone
+  # who reaches a pod can read and drop every table.
+  mode: required
+  secretName: "" # your own ca.crt, tls.crt and tls.key of a node certificate for `*`
+  adminSecretName: "" # with secretName: the same files of an administrator's certificate, for the hooks
+authorization: disabled # any certificate may do everything; permissive or required add users and roles
 encryption:
   secretName: "" # `keys`: a key file; empty: no encryption at rest
 
-# Continuous backup, for `dynamo restore --at`. With TLS it needs tls.adminSecretName.
+# Continuous backup, for `dynamo restore --at`.
 backup:
   location: "" # s3://BUCKET/PREFIX; empty: none. With regions, each release needs its own.
   fromRegions: "" # whose tables to copy: names or `all`; default: this release's region
@@ -74,7 +76,7 @@ backup:
 podMonitor:
   enabled: false
   labels: {}
-  clientSecretName: "" # with TLS: tls.crt and tls.key of any client certificate
+  clientSecretName: "" # with tls.secretName: tls.crt and tls.key of any client certificate
 
 clusterDomain: cluster.local
 # For tracing: OTEL_EXPORTER_OTLP_ENDPOINT here, and nodeDefaults.tracing=true.
@@ -107,7 +109,7 @@ shop:
     secretName: "" # `secret-key` and `webhook-secret`; only the payment service's pods get them
   smtp: "" # HOST:PORT of the mail server
   vaultKeySecretName: "" # `key`: 64 hex digits. Back it up: the cards are lost without it.
-  # The directories that `dynamo-shop credentials` writes. Needed if and only if the store has TLS.
+  # The directories that `dynamo-shop credentials` writes. Needed unless tls.mode is disabled.
   credentials:
     tlsSecretName: "" # DIR/tls, without ca.key
     storeSecretName: "" # DIR/store

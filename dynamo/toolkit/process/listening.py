@@ -20,6 +20,7 @@ __all__ = [
     "bind_sockets",
     "describe_loopback_name",
     "format_address",
+    "resolve_ips",
 ]
 
 PORT_ATTEMPTS = 8
@@ -46,20 +47,27 @@ def bind_sockets(host: str, port: int, *, is_shared: bool = False) -> list[socke
     return _bind_all(host, addresses, port, is_shared)
 
 
+def resolve_ips(host: str) -> list[str]:
+    """Return the IP addresses of `host`, sorted; none for a wildcard or an unknown name."""
+    if host in _WILDCARDS:
+        return []
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError, UnicodeError:
+        return []  # Binding reports it.
+    return sorted({str(address[0]) for *_, address in found})
+
+
 def describe_loopback_name(host: str) -> str | None:
     """Return a warning if `host` is a name that resolves only to loopback. It may block on DNS.
 
     Debian and Ubuntu map a machine's own name to 127.0.1.1. Listening on every interface instead
     could expose a server to a public network, so that choice is left to the operator.
     """
-    if host in _WILDCARDS or host.rpartition(".")[2] == "localhost":
+    if host.rpartition(".")[2] == "localhost":
         return None
-    try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except OSError, UnicodeError:
-        return None  # Binding reports it.
-    ips = sorted({str(address[0]) for *_, address in found})
-    if host in ips or not all(ipaddress.ip_address(ip).is_loopback for ip in ips):
+    ips = resolve_ips(host)
+    if not ips or host in ips or not all(ipaddress.ip_address(ip).is_loopback for ip in ips):
         return None
     return f"{host} resolves to {', '.join(ips)} on this machine, so no other machine can connect"
 

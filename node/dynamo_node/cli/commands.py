@@ -102,6 +102,15 @@ WaitForCommit = Annotated[
 NodeAddress = Annotated[
     str, typer.Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
 ]
+AllowUnauthenticated = Annotated[
+    bool,
+    typer.Option(
+        "--allow-unauthenticated",
+        envvar="DYNAMO_NODE_ALLOW_UNAUTHENTICATED",
+        help="Trust the network: listen beyond loopback without authenticating clients. Anyone "
+        "who reaches a port can read and delete every table.",
+    ),
+]
 
 Workers = Annotated[
     str | None,
@@ -214,6 +223,7 @@ def up(
         int | None,
         typer.Option(min=1, help="Anti-entropy interval; replaces timing.exchange_interval_ms."),
     ] = None,
+    allow_unauthenticated: AllowUnauthenticated = False,
 ) -> None:
     """Run a cluster on this machine until Ctrl-C or SIGTERM.
 
@@ -240,7 +250,7 @@ def up(
     chosen = UpOptions(
         cluster, data, ready_file, restart, verbose, dynamodb_port, origins, grow, quiet, config
     )
-    raise typer.Exit(run_cluster(chosen))
+    raise typer.Exit(run_cluster(replace(chosen, allows_unauthenticated=allow_unauthenticated)))
 
 
 @app.command()
@@ -277,6 +287,7 @@ def run(
     ] = None,
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
     wait_for_commit: WaitForCommit = False,
+    allow_unauthenticated: AllowUnauthenticated = False,
 ) -> None:
     """Run one node in the foreground; SIGTERM drains and stops it."""
     formats: dict[str, LogFormat] = {"auto": "auto", "json": "json", "text": "text"}
@@ -318,6 +329,7 @@ def run(
         log_level=levels[log_level],
         join=None if auto else join,
         workers=count,
+        allows_unauthenticated=allow_unauthenticated,
     )
     serve_watched = partial(serve, liveness=find_timer(watchdog_s), file_config=cluster)
     if auto:

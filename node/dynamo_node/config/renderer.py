@@ -27,7 +27,7 @@ _TEMPLATE = """\
 #   dynamo-node run --config cluster.yml --name {first:<6} one node, in the foreground
 #
 # For several hosts: set a unique id (openssl rand -hex 16) and each node's address, then copy this
-# file to every host. On a network that you do not trust, see docs/operate/security.md.
+# file to every host. Beyond loopback, a node needs TLS; see docs/operate/deployment.md.
 
 cluster:
   name: {name}

@@ -58,7 +58,7 @@ class LocalCluster:
     ) -> None:
         """Store data under `path`, or in memory if it is None.
 
-        `config` replaces the built-in configuration; its ports and directories are ignored.
+        `config` replaces the built-in configuration; its addresses and directories are ignored.
         `secure` does what `dynamo-node up --secure` does; connect with `tls=cluster.tls`.
         `encrypted` only gives the nodes a key file, as `up --dynamodb-port` does.
         `regions`, such as "eu,us", gives the built-in cluster `nodes` nodes in each.
@@ -198,6 +198,8 @@ class LocalCluster:
                 grpc_port=reserve_port(),
                 metrics_port=reserve_port(),
                 address="127.0.0.1",
+                listen_address="",
+                listen_port=0,
                 data=str((self._path or Path("memory")) / node.name),
                 durability="memory" if self._path is None else node.durability,
             )

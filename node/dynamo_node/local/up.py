@@ -20,6 +20,7 @@ from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.overrides import fit_to_directory
 from dynamo_node.local.ports import require_free
 from dynamo_node.local.reporter import StatusReporter
+from dynamo_node.network.exposure import check_exposure
 from dynamo_node.runtime.directory import HasLeft
 
 
@@ -38,6 +39,7 @@ class UpOptions:
     quiet: bool = False
     config_file: Path | None = None
     """The file that `config` was read from."""
+    allows_unauthenticated: bool = False
 
 
 def up(options: UpOptions) -> int:
@@ -56,6 +58,9 @@ def up(options: UpOptions) -> int:
         config = directory.adopt(
             requested, encrypts_new=options.dynamodb_port is not None, grows=options.grow
         )
+        if not options.allows_unauthenticated:  # Each node would refuse, and be restarted.
+            for node in config.nodes:
+                check_exposure(config.security, node, allows_unauthenticated=False)
         reporter = StatusReporter(config, directory, options.ready_file, overrides)
         reporter.prepare()
         try:
@@ -86,8 +91,11 @@ async def _supervise(
     seeds = ",".join(node.seed for node in config.nodes if node.name not in directory.added)
     is_quiet = not options.verbose and (options.quiet or sys.stderr.isatty())
     level = "warning" if is_quiet else "info"
+    shared = ["--log-level", level]
+    if options.allows_unauthenticated:
+        shared.append("--allow-unauthenticated")
     programs = [
-        SocketProgram(node.name, partial(_command, directory, level, node.name, seeds))
+        SocketProgram(node.name, partial(_command, directory, shared, node.name, seeds))
         for node in config.nodes
     ]
     stages = [programs]
@@ -113,13 +121,13 @@ async def _finish_growth(
 
 
 def _command(
-    directory: ClusterDirectory, log_level: str, name: str, seeds: str, readiness_fd: int
+    directory: ClusterDirectory, shared: Sequence[str], name: str, seeds: str, readiness_fd: int
 ) -> Sequence[str]:
     """Build the command for one start of a node."""
     options = ["--config", str(directory.config_file), "--name", name]
     options += ["--lifeline-fd", str(readiness_fd)]
     options += ["--log-format", "text" if sys.stderr.isatty() else "json"]
-    options += ["--log-level", log_level]
+    options += shared
     if directory.needs_bootstrap(name):
         options.append("--bootstrap")
     elif name in directory.added:

@@ -30,6 +30,7 @@ from dynamo.toolkit.process.streams import protect_standard_streams
 from dynamo.toolkit.process.workers.cores import WORKER_BYTES, count_workers
 from dynamo.util.build import BUILD
 from dynamo_node.local.ports import require_free
+from dynamo_node.network.exposure import check_exposure
 from dynamo_node.network.loopback import describe_loopback_listener, is_loopback
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.observability import logs
@@ -64,6 +65,7 @@ class RunOptions:
     join: str | None = None
     """HOST:PORT[,…] of members of the cluster that this node is to join."""
     workers: WorkerCount | None = None
+    allows_unauthenticated: bool = False
 
 
 class Serve(Protocol):
@@ -101,11 +103,11 @@ def run(options: RunOptions, serve: Serve) -> int:
         if supervisor:
             supervisor.ready({"name": node.name, "pid": os.getpid(), **details})
 
+    if not index_of(node.name):  # a further worker listens where the first does
+        check_exposure(config.security, node, allows_unauthenticated=options.allows_unauthenticated)
     tls = NodeTls.load(config.security, node.name)  # before the directory is claimed
     if problem := describe_loopback_listener(node):
         log.warning("listening on loopback only", reason=problem)
-    else:
-        warn_if_unprotected(config, node)
     if node.tracing:
         start_exporting(config.name, node.name)
     if options.join is not None and not is_owned(Path(node.data)):
@@ -124,26 +126,6 @@ def run(options: RunOptions, serve: Serve) -> int:
                 raise
             return left.status  # `up` prints the explanation.
     return status
-
-
-def warn_if_unprotected(config: ClusterConfig, node: NodeConfig) -> None:
-    """Log a warning if other machines can reach the node without proving who they are."""
-    security = config.security
-    if is_loopback(node.listens_at):
-        return
-    if security.tls is None:
-        remedy = "configure security.tls; see `dynamo-node certs --help`"
-    elif security.tls.mode == "optional":
-        remedy = "set security.tls.mode to required once every node and client uses TLS"
-    elif not security.requires_client_certificates and security.authorization != "required":
-        remedy = "require client certificates, or turn on authorization"
-    else:
-        return
-    structlog.get_logger().warning(
-        "listening unprotected beyond loopback: anyone who reaches a port can read and drop tables",
-        address=node.listens_at,
-        remedy=remedy,
-    )
 
 
 def _serve_once(serving: Coroutine[Any, Any, None], *, bootstrap: bool = False) -> int | None:

@@ -21,6 +21,7 @@ from dynamo_shop.cli.gateway import gateway, roles
 from dynamo_shop.cli.learn import forecast, learn
 from dynamo_shop.cli.options import (
     DEFAULT_SEEDS,
+    AllowUnauthenticated,
     Listen,
     MetricsPort,
     PeerOptions,
@@ -121,6 +122,7 @@ def serve(
     seeds: Seeds = DEFAULT_SEEDS,
     host: Listen = "127.0.0.1",
     port: Port = 7900,
+    allow_unauthenticated: AllowUnauthenticated = False,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
     search_index: Annotated[
@@ -240,7 +242,8 @@ def serve(
     ]
     others = {**DEFAULT_PEERS, **parse_peers(peer)}
     serving = ServeOptions(services, seeds, host, port, others, ready_file, metrics_port)
-    run_server(run_services(serving._replace(regions=parse_regions(regions))))
+    serving = serving._replace(regions=parse_regions(regions))
+    run_server(run_services(serving, allows_unauthenticated=allow_unauthenticated))
 
 
 for command in (

@@ -30,6 +30,14 @@ Encoding: TypeAlias = Annotated[
     str, typer.Option(metavar="NAME", help="The file's text encoding, such as cp1252 or utf-16.")
 ]
 Listen: TypeAlias = Annotated[str, typer.Option(help="Address to listen on.")]
+AllowUnauthenticated: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--allow-unauthenticated",
+        envvar="DYNAMO_SHOP_ALLOW_UNAUTHENTICATED",
+        help="Trust the network: listen beyond loopback without authenticating callers.",
+    ),
+]
 Port: TypeAlias = Annotated[
     int, typer.Option(min=0, max=65_535, help="Port to listen on; 0 picks a free one.")
 ]

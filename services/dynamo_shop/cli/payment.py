@@ -14,6 +14,7 @@ from dynamo.toolkit.terminal import escape_controls
 from dynamo_shop.cli.options import (
     DEFAULT_SEEDS,
     Address,
+    AllowUnauthenticated,
     Listen,
     MetricsPort,
     PeerOptions,
@@ -56,6 +57,7 @@ def vault(
     seeds: Seeds = DEFAULT_SEEDS,
     host: Listen = "127.0.0.1",
     port: Port = 7901,
+    allow_unauthenticated: AllowUnauthenticated = False,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
     regions: Regions = None,
@@ -67,7 +69,8 @@ def vault(
         asyncio.run(_check_no_cards(seeds, key_file))
     services = [vault_service(load_or_create_key(key_file), takes_numbers)]
     serving = ServeOptions(services, seeds, host, port, {}, ready_file, metrics_port)
-    run_server(run_services(serving._replace(regions=parse_regions(regions))))
+    serving = serving._replace(regions=parse_regions(regions))
+    run_server(run_services(serving, allows_unauthenticated=allow_unauthenticated))
 
 
 def provider(
@@ -82,6 +85,7 @@ def provider(
     ] = SHOP,
     host: Listen = "127.0.0.1",
     port: Port = 7902,
+    allow_unauthenticated: AllowUnauthenticated = False,
     ready_file: ReadyFile = None,
     metrics_port: MetricsPort = None,
 ) -> None:
@@ -91,9 +95,8 @@ def provider(
     with Ledger(ledger) as open_ledger:
         services = [provider_service(open_ledger, behaviour, random.Random(), bool(notify))]
         peers = {"payment": notify}
-        run_server(
-            run_services(ServeOptions(services, "", host, port, peers, ready_file, metrics_port))
-        )
+        serving = ServeOptions(services, "", host, port, peers, ready_file, metrics_port)
+        run_server(run_services(serving, allows_unauthenticated=allow_unauthenticated))
 
 
 def replay(

@@ -6,7 +6,9 @@ from typing import Annotated
 
 import typer
 
+from dynamo.toolkit.process.exposure import check_unauthenticated_listener
 from dynamo_shop.cli.options import (
+    AllowUnauthenticated,
     Listen,
     Port,
     ReadyFile,
@@ -141,6 +143,7 @@ def sink(
     directory: Annotated[Path, typer.Option(help="Directory for emails.")] = Path("mails"),
     host: Listen = "127.0.0.1",
     port: Port = 7903,
+    allow_unauthenticated: AllowUnauthenticated = False,
     ready_file: ReadyFile = None,
     webhook_port: Annotated[
         int | None,
@@ -154,5 +157,11 @@ def sink(
     ] = Path("webhook.key"),
 ) -> None:
     """Run an SMTP server that saves each email as a file."""
+    check_unauthenticated_listener(
+        host,
+        is_allowed=allow_unauthenticated,
+        problem="the sink has no authentication, so anyone who reaches it can store emails",
+        remedy="use a real mail server",
+    )
     webhooks = WebhookSink(webhook_port, webhook_directory, webhook_key) if webhook_port else None
     run_server(serve_mailbox(directory, host, port, ready_file, webhooks))

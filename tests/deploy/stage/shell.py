@@ -12,7 +12,14 @@ docker() {
     else podman "$@"; fi
 }
 ssh() { nsenter -at "$(head -1 /sys/fs/cgroup/$1/payload/init.scope/cgroup.procs)" "${@:2}"; }
-dynamo() { ssh n1 /opt/dynamo/bin/dynamo "$@"; }
+dynamo() {
+    ssh n1 env DYNAMO_TLS_CA=/w/repo/certs/ca.crt DYNAMO_TLS_CERT=/w/repo/certs/client.root.crt \\
+        /opt/dynamo/bin/dynamo "$@"
+}
+dynamo-node() {
+    podman run --rm --network none --user 0 --volume "$PWD:$PWD" --workdir "$PWD" \\
+        localhost/built dynamo-node "$@"
+}
 """
 """The programs on an operator's machine."""
 

@@ -8,10 +8,19 @@ from stage.shell import run, start, under_load, wait_until
 HOSTS = {f"n{number}": f"198.18.0.{number}" for number in (1, 2, 3)}
 LOGIN = "cd /w/repo; export PATH=/opt/python/bin:$PATH PIP_NO_INDEX=1 PIP_FIND_LINKS=/w/wheels\n"
 BACKUPS = "/var/lib/dynamo/backups"
+AS_ADMINISTRATOR = (
+    "--user 0 --volume /w/repo/certs:/certs:ro "
+    "--env DYNAMO_TLS_CA=/certs/ca.crt --env DYNAMO_TLS_CERT=/certs/client.root.crt"
+)
 FURTHER_UNITS = f"""
 /opt/dynamo/bin/pip install -c requirements.lock "$(echo dist/*.whl)[dynamodb,backup]"
 cp deploy/systemd/dynamo-{{ddb,backup}}.service /etc/systemd/system/
-echo DYNAMO_SEEDS=n1:7400,n2:7400 | tee /etc/dynamo/dynamodb.environment >/etc/dynamo/backup
+install -g dynamo -m 0640 -t /etc/dynamo/certs certs/client.root.*
+tee /etc/dynamo/dynamodb.environment >/etc/dynamo/backup <<END
+DYNAMO_SEEDS=n1:7400,n2:7400
+DYNAMO_TLS_CA=/etc/dynamo/certs/ca.crt
+DYNAMO_TLS_CERT=/etc/dynamo/certs/client.root.crt
+END
 echo BACKUP_LOCATION={BACKUPS} >>/etc/dynamo/backup
 printf '[Service]\\nReadWritePaths=/var/lib/dynamo\\n' | systemctl edit --stdin dynamo-backup
 systemctl enable --now dynamo-ddb
@@ -20,6 +29,7 @@ systemctl enable --now dynamo-ddb
 
 def run_units() -> None:
     (ROOT / "cluster.yml").write_text(read_block("Write cluster.yml", "yaml"))
+    run(read_block("Create the certificates"))
     run("rm -rf /w/hosts; ip link add br0 up type bridge; ip addr add 198.18.0.254/24 dev br0")
     try:
         for host in HOSTS:
@@ -73,7 +83,7 @@ def _install() -> None:
 
 
 def _install_node(host: str) -> None:
-    _run_on(host, read_block("systemd").replace("@n1", f"@{host}"))
+    _run_on(host, read_block("systemd").replace("n1", host))
 
 
 def _run_on(host: str, script: str) -> None:
@@ -83,7 +93,7 @@ def _run_on(host: str, script: str) -> None:
 def _restart() -> None:
     """Restart every node and then kill one, under load."""
     names = " ".join(f"--add-host {host}:{ip}" for host, ip in HOSTS.items())
-    with under_load(f"--network host {names}"):
+    with under_load(f"--network host {names} {AS_ADMINISTRATOR}"):
         before = set(_show_nodes("InvocationID"))
         run(read_block("Restart the nodes", page="docs/operate/operations.md"))
         assert before.isdisjoint(_show_nodes("InvocationID")), "a node was not restarted"
@@ -99,7 +109,7 @@ def _restart() -> None:
 
 def _wait_for_health() -> None:
     for ip in HOSTS.values():
-        wait_until(f"curl -fs http://{ip}:7600/health")
+        wait_until(f"curl -fsk https://{ip}:7600/health")
     wait_until("ssh n1 curl -fs http://127.0.0.1:8000/health")
 
 

@@ -21,6 +21,8 @@ HOST_OCTET = 254
 """Last byte of the host's addresses."""
 COMMAND_S = 10.0
 CLONE_NEWNET = 0x40000000
+TRUST_NETWORK = ("env", "DYNAMO_NODE_ALLOW_UNAUTHENTICATED=1")
+"""Only this machine reaches the namespaces. Earlier releases would refuse the option."""
 
 PROXY_ONLY_FAULTS = ("slow",)
 """Faults that need a proxy."""
@@ -44,7 +46,7 @@ class Namespaces:
                 listen_address="0.0.0.0",
                 listen_port=port + i,
                 control=f"{self._control}.{i + 1}",
-                prefix=("ip", "netns", "exec", self._namespace(name)),
+                prefix=("ip", "netns", "exec", self._namespace(name), *TRUST_NETWORK),
             )
             for i, name in enumerate(self._names)
         }

@@ -5,6 +5,7 @@ Argo CD also runs them before the first install, when none of the Services exist
 """
 
 import json
+import os
 import re
 import socket
 import subprocess
@@ -28,11 +29,21 @@ def has_address(service: str) -> bool:
     return True
 
 
+def fall_back_to_plaintext() -> None:
+    """The upgrade to the TLS mode `optional` may find pods that have no TLS yet."""
+    if subprocess.run([*DYNAMO, "status"], capture_output=True).returncode:
+        for name in ("DYNAMO_TLS_CA", "DYNAMO_TLS_CERT", "DYNAMO_TLS_KEY"):
+            del os.environ[name]
+
+
 def find_members(stateful_set: str, first: int) -> list[str]:
     """Return the members, including joining ones, whose ordinal is `first` or higher."""
     status = subprocess.run([*DYNAMO, "--json", "status"], stdout=subprocess.PIPE, text=True)
     if status.returncode:
-        sys.exit(f"cannot list the members: {status.stdout}to upgrade anyway, skip the hooks")
+        sys.exit(
+            f"cannot list the members: {status.stdout}if the pods run without TLS, set tls.mode to "
+            "optional or disabled; if they are down, skip the hooks to upgrade anyway"
+        )
     pattern = re.compile(rf"{re.escape(stateful_set)}-(\d+)")
     pods = filter(None, map(pattern.fullmatch, json.loads(status.stdout)["nodes"]))
     return [pod[0] for pod in pods if int(pod[1]) >= first]
@@ -67,6 +78,8 @@ def scale_down(stateful_set: str, replicas: int) -> None:
 
 if __name__ == "__main__":
     if any(map(has_address, sys.argv[4:])):
+        if os.environ.get("TLS_MODE") == "optional":
+            fall_back_to_plaintext()
         {"check": check, "scale-down": scale_down}[sys.argv[1]](sys.argv[2], int(sys.argv[3]))
     else:
         print("the cluster is not installed yet")

@@ -53,6 +53,19 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* The names of the Secrets with the certificates, as JSON. They are empty without TLS. */}}
+{{- define "dynamo.tls" -}}
+{{- $name := printf "%s-tls" (include "dynamo.name" .) -}}
+{{- $scraper := .Values.podMonitor.clientSecretName -}}
+{{- if eq .Values.tls.mode "disabled" -}}
+{{ toJson (dict "node" "" "admin" "" "scraper" "") }}
+{{- else if .Values.tls.secretName -}}
+{{ toJson (dict "node" .Values.tls.secretName "admin" .Values.tls.adminSecretName "scraper" $scraper) }}
+{{- else -}}
+{{ toJson (dict "isGenerated" true "node" (print $name "-node") "admin" (print $name "-root") "scraper" ($scraper | default (print $name "-prometheus"))) }}
+{{- end -}}
+{{- end }}
+
 {{/* cluster.yml without its nodes: a change to this part restarts the pods, and scaling does not. */}}
 {{- define "dynamo.settings" -}}
 {{- $node := dict "port" 7400 "listen_address" "0.0.0.0" -}}
@@ -80,10 +93,10 @@ security:
 {{- if .Values.encryption.secretName }}
   encryption_key_file: /etc/dynamo-encryption/keys
 {{- end }}
-{{- if .Values.tls.secretName }}
+{{- if ne .Values.tls.mode "disabled" }}
   tls: {mode: {{ .Values.tls.mode }}, directory: /etc/dynamo-tls, cert: tls.crt, key: tls.key}
   authorization: {{ .Values.authorization }}
 {{- else if ne .Values.authorization "disabled" }}
-{{- fail "authorization needs TLS; set tls.secretName" }}
+{{- fail "authorization needs TLS; remove tls.mode=disabled" }}
 {{- end }}
 {{- end }}

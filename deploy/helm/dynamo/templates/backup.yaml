@@ -1,3 +1,4 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- /* `helm upgrade --reuse-values` from an earlier chart has no such section. */}}
 {{- $backup := .Values.backup | default dict }}
 {{- if $backup.location }}
@@ -6,8 +7,8 @@
 {{- end }}
 {{- $labels := printf "%s\napp.kubernetes.io/component: backup" (include "dynamo.labels" .) }}
 {{- $secrets := dict "backup" $backup.keySecretName }}
-{{- if .Values.tls.secretName }}
-{{- $_ := set $secrets "tls" (required "continuous backup with TLS needs tls.adminSecretName" .Values.tls.adminSecretName) }}
+{{- if $tls.node }}
+{{- $_ := set $secrets "tls" (required "continuous backup with TLS needs tls.adminSecretName" $tls.admin) }}
 {{- end }}
 # One pod archives, and the other stands by.
 apiVersion: apps/v1

@@ -1,7 +1,8 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- /* `helm upgrade --reuse-values` from an earlier chart has no such section. */}}
 {{- $api := .Values.dynamodb | default dict }}
 {{- if $api.enabled }}
-{{- if or (eq .Values.authorization "disabled") (not .Values.tls.adminSecretName) }}
+{{- if or (eq .Values.authorization "disabled") (not $tls.admin) }}
 {{- fail "the DynamoDB API needs authorization and tls.adminSecretName" }}
 {{- end }}
 {{- if not (or $api.httpsSecretName $api.allowHttp) }}
@@ -15,7 +16,7 @@
 {{- fail "backups of an encrypted cluster need dynamodb.backups.keySecretName" }}
 {{- end }}
 {{- $drain := int (ternary $api.drainSeconds 15 (hasKey $api "drainSeconds")) }}
-{{- $secrets := dict "tls" .Values.tls.adminSecretName "https" $api.httpsSecretName "backup" $backups.keySecretName }}
+{{- $secrets := dict "tls" $tls.admin "https" $api.httpsSecretName "backup" $backups.keySecretName }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

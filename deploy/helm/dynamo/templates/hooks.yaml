@@ -1,3 +1,4 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- $name := include "dynamo.name" . }}
 {{- $isRepair := eq (int .Values.repairRevision) (int .Release.Revision) }}
 {{- range $hook := ternary (list "scale-down") (list "check" "scale-down") $isRepair }}
@@ -44,7 +45,8 @@ spec:
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           env:
             - {name: DYNAMO_SEEDS, value: "{{ $name }}.{{ include "dynamo.domain" . }}:7400"}
-      {{- if .Values.tls.secretName }}
+      {{- if $tls.node }}
+            - {name: TLS_MODE, value: {{ .Values.tls.mode }}}
             - {name: DYNAMO_TLS_CA, value: /etc/dynamo-tls/ca.crt}
             - {name: DYNAMO_TLS_CERT, value: /etc/dynamo-tls/tls.crt}
             - {name: DYNAMO_TLS_KEY, value: /etc/dynamo-tls/tls.key}
@@ -53,7 +55,7 @@ spec:
       volumes:
         - name: tls
           secret:
-            secretName: {{ required "TLS needs tls.adminSecretName, for the upgrade hooks" .Values.tls.adminSecretName | quote }}
+            secretName: {{ required "TLS needs tls.adminSecretName, for the upgrade hooks" $tls.admin | quote }}
             defaultMode: 0440
             # Argo CD runs this hook before a first install too, when the Secret may not exist yet.
             optional: true

@@ -1,3 +1,4 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- if .Values.podMonitor.enabled }}
 {{- $name := include "dynamo.name" . }}
 apiVersion: monitoring.coreos.com/v1
@@ -14,12 +15,12 @@ spec:
       relabelings:
         - {targetLabel: job, replacement: {{ $name }}}
         - {targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
-      {{- if .Values.tls.secretName }}
+      {{- if $tls.node }}
       scheme: https
       tlsConfig:
         serverName: {{ $name }}.{{ include "dynamo.domain" . }}
-        ca: {secret: {name: {{ quote .Values.tls.secretName }}, key: ca.crt}}
-        {{- with required "scraping over TLS needs podMonitor.clientSecretName" .Values.podMonitor.clientSecretName }}
+        ca: {secret: {name: {{ quote $tls.node }}, key: ca.crt}}
+        {{- with required "scraping over TLS needs podMonitor.clientSecretName" $tls.scraper }}
         cert: {secret: {name: {{ quote . }}, key: tls.crt}}
         keySecret: {name: {{ quote . }}, key: tls.key}
         {{- end }}

@@ -1,5 +1,6 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- $name := include "dynamo.name" . }}
-{{- $scheme := ternary "https" "http" (not (empty .Values.tls.secretName)) }}
+{{- $scheme := ternary "https" "http" (not (empty $tls.node)) }}
 {{- /* `helm upgrade --reuse-values` from an older chart lacks this value. */}}
 {{- $wait := int (ternary .Values.safeStopWaitSeconds 600 (hasKey .Values "safeStopWaitSeconds")) }}
 apiVersion: apps/v1
@@ -70,6 +71,15 @@ spec:
             - name: DYNAMO_NODE_HOST
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
+            {{- if ne .Values.tls.mode "required" }}
+            - {name: DYNAMO_NODE_ALLOW_UNAUTHENTICATED, value: "1"}
+            {{- end }}
+            {{- if $tls.node }}
+            # For `dynamo`, in the preStop hook and in `kubectl exec`.
+            - {name: DYNAMO_TLS_CA, value: /etc/dynamo-tls/ca.crt}
+            - {name: DYNAMO_TLS_CERT, value: /etc/dynamo-tls/tls.crt}
+            - {name: DYNAMO_TLS_KEY, value: /etc/dynamo-tls/tls.key}
+            {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -105,9 +115,6 @@ spec:
                   - -c
                   - >-
                     exec dynamo --seeds {{ $name }}.{{ include "dynamo.domain" . }}:7400
-                    {{- if .Values.tls.secretName }}
-                    --tls-ca /etc/dynamo-tls/ca.crt --tls-cert /etc/dynamo-tls/tls.crt --tls-key /etc/dynamo-tls/tls.key
-                    {{- end }}
                     doctor --can-stop "$POD_NAME" --wait-s {{ $wait }}
           {{- end }}
           resources: {{ toJson .Values.resources }}
@@ -115,7 +122,7 @@ spec:
             - {name: data, mountPath: /var/lib/dynamo}
             - {name: config, mountPath: /etc/dynamo, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.tls.secretName }}
+            {{- if $tls.node }}
             - {name: tls, mountPath: /etc/dynamo-tls, readOnly: true}
             {{- end }}
             {{- if .Values.encryption.secretName }}
@@ -124,7 +131,7 @@ spec:
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: tmp, emptyDir: {}}
-        {{- with .Values.tls.secretName }}
+        {{- with $tls.node }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}
         {{- with .Values.encryption.secretName }}

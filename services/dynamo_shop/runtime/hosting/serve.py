@@ -18,6 +18,7 @@ from typing import NamedTuple, TypeAlias
 
 import structlog
 
+from dynamo.toolkit.process.exposure import check_unauthenticated_listener
 from dynamo.toolkit.process.signals import stop_signal
 from dynamo_client import AccessDenied, Unavailable
 from dynamo_shop.runtime import tracing
@@ -55,8 +56,18 @@ class ServeOptions(NamedTuple):
     """The store's regions in failover order; by default the client chooses."""
 
 
-async def run_services(options: ServeOptions) -> None:
-    """Serve until a signal. Raises CannotServe, DynamoError."""
+async def run_services(options: ServeOptions, *, allows_unauthenticated: bool = False) -> None:
+    """Serve until a signal. Raises CannotServe, DynamoError.
+
+    Without credentials, listening beyond loopback needs `allows_unauthenticated`.
+    """
+    if Credentials.from_environment() is None:
+        check_unauthenticated_listener(
+            options.host,
+            is_allowed=allows_unauthenticated,
+            problem="the shop has no credentials, so anyone who reaches it can make every call",
+            remedy="pass --credentials (see `dynamo-shop credentials --help`)",
+        )
     log, stop = structlog.get_logger(), stop_signal()
     names = [service.name for service in options.services]
     with tracing.configure(names[0] if len(names) == 1 else "shop"):

@@ -2,9 +2,9 @@
 {{- $known := .Files.Get "files/shop-services.yaml" | fromYaml }}
 {{- range $key, $each := include "shop.workloads" . | fromJson }}
 {{- $addresses := include "shop.addresses" $ | fromJson }}
-{{- $secure := not (empty $.Values.tls.secretName) }}
+{{- $secure := ne $.Values.tls.mode "disabled" }}
 {{- range values $shop.credentials }}
-{{- if eq $secure (empty .) }}{{ fail "set tls.secretName and both of shop.credentials, or none of them" }}{{ end }}
+{{- if eq $secure (empty .) }}{{ fail "set both of shop.credentials with TLS, and neither with tls.mode=disabled" }}{{ end }}
 {{- end }}
 {{- $stripe := $shop.stripe | default dict }}
 {{- if ne (empty $stripe.publishableKey) (empty $stripe.secretName) }}{{ fail "set both of shop.stripe, or neither" }}{{ end }}
@@ -113,6 +113,9 @@ spec:
             # gRPC looks a name up again only when a connection ends, so new pods would get no calls.
             - {name: DYNAMO_SHOP_CONNECTION_AGE_S, value: "30"}
             - {name: OTEL_SERVICE_NAME, value: shop-{{ $key }}}
+            {{- if not $secure }}
+            - {name: DYNAMO_SHOP_ALLOW_UNAUTHENTICATED, value: "1"}
+            {{- end }}
             {{- with $stripe.publishableKey }}
             - {name: DYNAMO_STRIPE_PUBLISHABLE_KEY, value: {{ quote . }}}
             {{- end }}
