@@ -28,6 +28,7 @@ PLAIN = {
     "smtp": "mail.example:587",
     "vaultKeySecretName": "vault",
 }
+PLAINTEXT = {"tls": {"mode": "disabled"}}
 SCHEDULE = {"start": "30 7 * * 5", "end": "0 23 * * 5", "timezone": "UTC", "replicas": 10}
 SECURE = {
     "tls": {"secretName": "node", "adminSecretName": "root"},

@@ -34,6 +34,38 @@ with connect(sys.argv[1], timeout_ms=10_000) as db:
             cart.put(f"key {number}", f"canary {number}")
         assert cart.get(f"key {number}").values == [f"canary {number}"], number
 """
+API_SERVER = """
+import base64, http.server, json, pathlib, ssl
+
+root = pathlib.Path("/var/lib/secrets")
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def reply(self, status, data):
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body := json.dumps({"data": data}).encode())))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self):
+        files = [*root.glob(self.path.rpartition("/")[2] + "/*")]
+        data = {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
+        self.reply(200 if files else 404, data)
+
+    def do_POST(self):
+        secret = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        (directory := root / secret["metadata"]["name"]).mkdir()
+        for name, value in secret["data"].items():
+            (directory / name).touch(0o640)
+            (directory / name).write_bytes(base64.b64decode(value))
+        self.reply(201, {})
+
+server = http.server.HTTPServer(("", 6443), Handler)
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain("/etc/account/node.api.crt", "/etc/account/node.api.key")
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
+"""
+"""Stores each Secret as a directory. test_chart_on_api_server.py uses a real server."""
 
 
 class Orchestrator(Protocol):
@@ -150,13 +182,30 @@ class Kubernetes:
         return await self.engine.containers[name].run(*command)
 
     async def run_hook(self, objects: dict[tuple[str, str], Document]) -> None:
+        if job := objects.get(("Job", "dynamo-tls")):
+            await self._start_api_server()
+            await self._run_job(job["spec"]["template"]["spec"])
+            self._secrets |= {each.name: each for each in self.engine.volume("secrets").iterdir()}
         for name in ("dynamo-check", "dynamo-scale-down"):
             if job := objects.get(("Job", name)):
                 await self._run_job(job["spec"]["template"]["spec"])
 
+    async def _start_api_server(self) -> None:
+        if "kubernetes" in self.engine.containers:
+            return
+        account = self.engine.volume("account")
+        (account / "token").write_text("token")
+        mounts = {"/etc/account": account, "/var/lib/secrets": self.engine.volume("secrets")}
+        server = self.engine.create("kubernetes", mounts)
+        for words in (["create-ca"], ["create-node", "api", "--host=kubernetes"]):
+            await server.check("dynamo-node", "certs", *words, "--dir=/etc/account")
+        server.start(["python", "-c", API_SERVER])
+        await eventually(partial(server.succeeds, "curl", "-sk", "https://localhost:6443/x"), "API")
+
     async def _run_job(self, job: Document) -> None:
         self.client_mounts, self.client_env, command = self._read_pod(job, "hook", {})
-        hook = self.engine.create("hook", self.client_mounts, self.client_env)
+        api = {"KUBERNETES_SERVICE_HOST": "kubernetes", "KUBERNETES_SERVICE_PORT": "6443"}
+        hook = self.engine.create("hook", self.client_mounts, self.client_env | api)
         try:
             await hook.check(*command)
         finally:
@@ -172,6 +221,8 @@ class Kubernetes:
                 sources[volume["name"]] = self._secrets[volume["secret"]["secretName"]]
             elif "configMap" in volume:
                 sources[volume["name"]] = self.engine.volume("config")
+            elif "projected" in volume:
+                sources[volume["name"]] = self.engine.volume("account")
         mounts = {
             mount["mountPath"]: sources[mount["name"]]
             for mount in container.get("volumeMounts", ())
@@ -261,11 +312,13 @@ class Compose(_SharedFile):
 
 
 class Systemd(_SharedFile):
-    """The unit's ExecStart, on one host per node."""
+    """The unit's ExecStart, on one host per node. By default the nodes have no TLS."""
 
     def __init__(self, engine: Engine, workers: int = 1) -> None:
         template = (DEPLOY / "compose/cluster.yml").read_text()
         super().__init__(engine, template.replace("node: {", f"node: {{workers: {workers}, "))
+        self.environment = {"DYNAMO_NODE_ALLOW_UNAUTHENTICATED": "1"}
+        """The file /etc/dynamo/environment."""
 
     def start(self, name: str) -> None:
         unit = dict(re.findall(r"^(\w+)=(.*)$", UNIT.read_text(), re.MULTILINE))
@@ -274,7 +327,7 @@ class Systemd(_SharedFile):
             "/etc/dynamo": self.config.parent,
             f"/var/lib/{unit['StateDirectory']}": self.engine.volume(name),
         }
-        container = self.engine.create(name, mounts, directory=unit["WorkingDirectory"])
+        container = self.engine.create(name, mounts, self.environment, (), unit["WorkingDirectory"])
         container.start(shlex.split(unit["ExecStart"].replace("%i", name)))
 
     def start_unit(self, name: str, settings: dict[str, str]) -> Container:

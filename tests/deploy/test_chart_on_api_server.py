@@ -9,12 +9,13 @@ import json
 import os
 import secrets
 import shutil
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from chart_values import EVERYTHING, PLAIN, SCHEDULE, SECURE
+from chart_values import EVERYTHING, PLAIN, PLAINTEXT, SCHEDULE, SECURE
 from deploy_files import CHART, Document, needs, run_tool
 
 from dynamo.toolkit.process.child import ChildProcess, tie_to_parent
@@ -167,9 +168,11 @@ async def test_chart_installs_and_upgrades(kubernetes: ControlPlane) -> None:
 
 async def _check_plain_release(plane: ControlPlane, name: str) -> None:
     plane.create_namespace(name)
-    plane.deploy(name, {})
+    plane.deploy(name, PLAINTEXT)
     await plane.expect(name, "pods", 3)
-    plane.deploy(name, {"replicas": 5, "cluster": {"existing": True}, "shop": PLAIN})
+    with pytest.raises(AssertionError, match="this release runs without TLS"):
+        plane.deploy(name, {})
+    plane.deploy(name, PLAINTEXT | {"replicas": 5, "cluster": {"existing": True}, "shop": PLAIN})
     await plane.expect(name, "persistentvolumeclaims", 5)
     await plane.expect(name, "pods", 5 + WORKLOADS)  # no controller acts on the autoscalers
     await plane.expect(name, "horizontalpodautoscalers", WORKLOADS)
@@ -192,6 +195,41 @@ async def _check_secure_release(plane: ControlPlane, name: str) -> None:
     await plane.expect(name, "scaledobjects", WORKLOADS)
     deploy(rollout={"strategy": "blueGreen"})
     await plane.expect(name, "rollouts", WORKLOADS)
+
+
+async def test_the_hook_creates_the_certificates_once(
+    kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kubernetes.create_namespace("dynamo")
+    for _ in ("install", "upgrade"):
+        kubernetes.deploy("dynamo", {})
+    hooks = kubernetes.helm("get", "hooks", "dynamo", "-n", "dynamo")
+    kubernetes.kubectl("create", "-n", "dynamo", "-f", "-", stdin=hooks)
+    await kubernetes.expect("dynamo", "pods", 3 + 3)
+
+    (tmp_path / "token").write_text(
+        kubernetes.kubectl("create", "token", "dynamo-tls", "-n", "dynamo")
+    )
+    shutil.copy(tmp_path / "crt", tmp_path / "ca.crt")
+    server = json.loads((tmp_path / "kubeconfig").read_text())["clusters"][0]["cluster"]["server"]
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", server.rpartition(":")[2])
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    jobs = {job["metadata"]["name"]: job for job in kubernetes.list_objects("dynamo", "jobs")}
+    command = jobs["dynamo-tls"]["spec"]["template"]["spec"]["containers"][0]["command"]
+
+    def run_hook() -> dict[str, Document]:
+        run_tool(*(tmp_path if word == "/etc/dynamo-account" else word for word in command))
+        found = kubernetes.list_objects("dynamo", "secrets")
+        return {at["metadata"]["name"]: at["data"] for at in found if at["type"] == "Opaque"}
+
+    created = run_hook()
+    assert created.keys() == {f"dynamo-tls-{at}" for at in ("ca", "node", "root", "prometheus")}
+    assert len({each["ca.crt"] for each in created.values()}) == 1
+    assert run_hook() == created
+    kubernetes.kubectl("delete", "secret", "-n", "dynamo", "dynamo-tls-ca", "dynamo-tls-root")
+    with pytest.raises(AssertionError, match=r"dynamo-tls-ca.* is missing"):
+        run_hook()
 
 
 async def test_the_gateway_and_the_archiver_get_their_pods(kubernetes: ControlPlane) -> None:

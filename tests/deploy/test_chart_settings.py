@@ -10,6 +10,7 @@ from deploy_files import CHART, Document, needs_outside_ci, render_chart
 
 from dynamo.config import ClusterConfig, Limits
 from dynamo_node.config.loader import parse
+from dynamo_node.network.exposure import check_exposure
 
 pytestmark = needs_outside_ci("helm")
 
@@ -23,7 +24,6 @@ VALUES = {
     "tables": ({"cart": {}}, "table.name", "cart"),
     "nodeDefaults": ({"port": 7400, "workers": 2}, "node.workers", 2),
     "console": ({"access": "open"}, "security.console.access", "open"),
-    "tls.secretName": ("", "security.tls", None),
     "tls.mode": ("optional", "security.tls.mode", "optional"),
     "authorization": ("permissive", "security.authorization", "permissive"),
     "encryption.secretName": ("k", "security.encryption_key_file", "/etc/dynamo-encryption/keys"),
@@ -74,6 +74,21 @@ def test_a_value_changes_its_setting_and_restarts_the_pods(name: str) -> None:
 def test_a_setting_that_the_chart_depends_on_is_refused(name: str) -> None:
     with pytest.raises(AssertionError, match=f"nodeDefaults.{name} is set by the chart"):
         render_chart({"nodeDefaults": {name: 9000 if name.endswith("port") else "other"}})
+
+
+@pytest.mark.parametrize("mode", [None, "optional", "disabled"])
+def test_the_pods_trust_the_network_only_if_told_to(mode: str | None) -> None:
+    config, pod = render_nodes({"tls": {"mode": mode}} if mode else {})
+    names = {each["name"] for each in pod["spec"]["containers"][0]["env"]}
+    assert ("DYNAMO_NODE_ALLOW_UNAUTHENTICATED" in names) == (mode is not None)
+    assert (config.security.tls is None) == (mode == "disabled")
+    if mode is None:
+        check_exposure(config.security, config.nodes[0], allows_unauthenticated=False)
+
+
+def test_the_chart_creates_certificates_only_if_it_is_given_none() -> None:
+    cases = [{}, BASE, {"tls": {"mode": "disabled"}}]
+    assert [("Job", "dynamo-tls") in render_chart(each) for each in cases] == [True, False, False]
 
 
 def test_a_hung_node_is_killed_after_about_two_minutes() -> None:

@@ -40,14 +40,18 @@ APPLICATIONS = {
 OTHER_PROGRAMS = {"cd", "chmod", "curl", "install", "python", "sleep", "test"}
 
 SHOP = {"enabled": True, "smtp": "mail:587", "vaultKeySecretName": "vault"}
-PLAIN = {"backup": {"location": "s3://acme/a"}, "shop": SHOP | {"provider": "provider:7902"}}
+PLAIN = {
+    "tls": {"mode": "disabled"},
+    "backup": {"location": "s3://acme/a"},
+    "shop": SHOP | {"provider": "provider:7902"},
+}
 SECURE = {
-    "tls": {"secretName": "node", "adminSecretName": "root"},
     "authorization": "required",
     "dynamodb": {"enabled": True, "allowHttp": True},
     "backup": {"location": "s3://acme/a", "trialEvery": ""},
 }
 EVERYTHING = SECURE | {
+    "tls": {"secretName": "node", "adminSecretName": "root"},
     "region": "eu",
     "regions": [
         {"name": "eu", "release": "dynamo", "domain": "shop.svc.cluster.local", "replicas": 3}

@@ -120,7 +120,7 @@ def test_settings_restart_the_pods_but_scaling_does_not() -> None:
         ({"replica": 5}, "replica"),
         ({"cluster": {"id": "shop"}}, "cluster/id"),
         ({"cluster": {"partitions": 100}}, "cluster/partitions"),
-        ({"authorization": "required"}, "needs TLS"),
+        ({"authorization": "required", "tls": {"mode": "disabled"}}, "needs TLS"),
         ({"tls": {"secretName": "node"}}, "needs tls.adminSecretName"),
         (EVERYTHING | {"podMonitor": {"enabled": True}}, "needs podMonitor.clientSecretName"),
         ({"dynamodb": {"enabled": True}}, "needs authorization"),

@@ -10,6 +10,7 @@ from deploy_files import DEPLOY, ROOT, Document
 from stage.guide import add_node, read_block
 
 from dynamo_node.config.loader import load, parse
+from dynamo_node.network.exposure import check_exposure
 
 COMPOSE = DEPLOY / "compose"
 
@@ -45,6 +46,11 @@ def test_one_service_builds_the_image_and_none_pulls_it() -> None:
     assert [name for name, service in ours if "build" in service] == ["n1"]
     (tag,) = {*re.findall(r"dynamo-kv:\S+", read_block("Kubernetes"))}
     assert {(each["image"], each["pull_policy"]) for _, each in ours} == {(tag, "never")}
+
+
+def test_the_guides_nodes_authenticate_their_clients() -> None:
+    config = parse(read_block("Write cluster.yml", "yaml"))
+    check_exposure(config.security, config.nodes[0], allows_unauthenticated=False)
 
 
 def test_the_guides_hosts_do_not_listen_on_their_own_names() -> None:

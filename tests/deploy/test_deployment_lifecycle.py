@@ -6,9 +6,11 @@ import re
 import shlex
 import shutil
 import signal
+from functools import partial
 from pathlib import Path
 
 import pytest
+from chart_values import PLAINTEXT
 from containers import UID, Container, Engine, eventually
 from deploy_files import ROOT, needs, render_chart
 from orchestrators import (
@@ -21,10 +23,12 @@ from orchestrators import (
     use_items,
 )
 from processes.cluster_process import until
+from stage.guide import read_block
 
 pytestmark = needs("helm", "docker-compose", "curl", "ip", "setpriv", "unshare")
 
 TABLES = {"tables": {"cart": {"n": 3}}}
+PLAIN = TABLES | PLAINTEXT
 COLLECTOR = """
 import http.server
 
@@ -128,8 +132,47 @@ def list_files(site: Orchestrator) -> list[Path]:
     return [file for file in site.engine.volume(site.name(0)).rglob("*") if file.is_file()]
 
 
+async def check_strangers_are_refused(site: Orchestrator) -> None:
+    stranger = site.engine.create("stranger", site.client_mounts, {"DYNAMO_SEEDS": site.seeds})
+    for options in ((), (f"--tls-ca={site.client_env['DYNAMO_TLS_CA']}",)):
+        assert await stranger.run("dynamo", *options, "get", "cart", "key 1") == (1, "")
+
+
+@pytest.mark.parametrize("authorization", ["disabled", "required"])
+async def test_the_chart_creates_its_certificates(engine: Engine, authorization: str) -> None:
+    site = Kubernetes(engine, {"authorization": authorization}, {})
+    await site.scale(3)
+    await until_members(site, 3)
+    await engine.containers["dynamo-0"].check("dynamo", "table", "create", "cart", "pr=0")
+    await use_items(site, "write")
+    await check_strangers_are_refused(site)
+
+    shutil.rmtree(engine.volume("secrets") / "dynamo-tls-root")
+    await site.scale(3)  # Its hooks connect with a new certificate from the same CA.
+    assert (await site.run_pre_stop("dynamo-1"))[0] == 0
+
+
+async def test_a_plaintext_release_moves_to_tls_with_its_hooks(engine: Engine) -> None:
+    site = Kubernetes(engine, PLAIN, {})
+    await site.scale(3)
+    await until_members(site, 3)
+    await use_items(site, "write")
+    with pytest.raises(AssertionError, match=r"set tls\.mode to optional or disabled"):
+        await site.run_hook(render_chart(TABLES))
+    for mode in ("optional", "required"):
+        site.values = TABLES | {"tls": {"mode": mode}}
+        await site.scale(3)
+        for name in map(site.name, range(3)):
+            assert await engine.remove(name) == 0
+            site.start(name)
+            await eventually(partial(site.is_ready, name), f"{name} is ready")
+        await engine.remove("client")
+        await use_items(site, "read")
+    await check_strangers_are_refused(site)
+
+
 async def test_helm_chart(engine: Engine) -> None:
-    site = Kubernetes(engine, TABLES, {})
+    site = Kubernetes(engine, PLAIN, {})
     await live_through_everything(site)
     assert any(b"canary" in file.read_bytes() for file in list_files(site))
     ring = await engine.containers["client"].check("dynamo", "ring")
@@ -227,6 +270,34 @@ async def test_compose_with_security(engine: Engine) -> None:
 
 async def test_systemd_unit(engine: Engine) -> None:
     await live_through_everything(Systemd(engine))
+
+
+async def test_the_unit_starts_with_the_guides_file_and_certificates(engine: Engine) -> None:
+    site = Systemd(engine)
+    site.config.write_text(read_block("Write cluster.yml", "yaml"))
+    site.environment, site.client_mounts = {}, {"/etc/dynamo": site.config.parent}
+    operator = engine.create("operator", site.client_mounts, directory="/etc/dynamo")
+    variables = await operator.check("sh", "-ec", read_block("Create the certificates") + "env")
+    site.client_env = dict(re.findall(r"(?m)^(DYNAMO_TLS_\w+)=(.*)", variables))
+    for name in map(site.name, range(3)):
+        site.start(name)
+    await until_members(site, 3)
+    await use_items(site, "write")
+    await check_strangers_are_refused(site)
+
+
+async def test_up_passes_the_consent_on_to_its_nodes_and_workers(engine: Engine) -> None:
+    config = (
+        "{cluster: {id: local}, nodes: {n1: {port: 7400, listen_address: 0.0.0.0, workers: 2}}}"
+    )
+    (engine.volume("n1") / "cluster.yml").write_text(config)
+    host = engine.create("n1", {"/var/lib/n1": engine.volume("n1")}, directory="/var/lib/n1")
+    command = ["dynamo-node", "up", "--config=cluster.yml"]
+    assert (await host.run(*command))[0] == 2
+    assert "--allow-unauthenticated" in "".join(host.log)
+    host.start([*command, "--allow-unauthenticated"])
+    client = engine.create("client", env={"DYNAMO_SEEDS": "n1:7401"})
+    await eventually(partial(client.succeeds, "dynamo", "status"), "the second worker serves")
 
 
 async def restart_with_two_workers(site: Orchestrator, replicas: int) -> None:

@@ -46,6 +46,7 @@ def test_an_existing_region_scales_on_its_own() -> None:
     ("values", "problem"),
     [
         ({"cluster": {"id": ""}}, "the same cluster.id"),
+        ({"tls": {"secretName": ""}}, "certificates from one CA"),
         ({"region": "sa"}, "is not in `regions`"),
         ({"region": ""}, "is not in `regions`"),
         ({"regions": []}, "is not in `regions`"),

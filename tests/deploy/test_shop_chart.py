@@ -6,7 +6,7 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 import yaml
-from chart_values import PLAIN, SCHEDULE, SECURE
+from chart_values import PLAIN, PLAINTEXT, SCHEDULE, SECURE
 from deploy_files import DEPLOY, Document, needs, read_shop_facts, render_chart, run_tool
 from typer.main import get_command
 
@@ -17,6 +17,7 @@ from dynamo_shop.security.declarations import ALL_SERVICES
 pytestmark = needs("helm", "promtool")
 
 CUSTOM_KINDS = ("PodMonitor", "Rollout", "AnalysisTemplate", "ScaledObject")
+PLAIN_SHOP = PLAINTEXT | {"shop": PLAIN}
 
 
 def render(base: Document = SECURE, **shop: object) -> dict[tuple[str, str], Document]:
@@ -41,10 +42,10 @@ def parse_command(spec: Document) -> Document:
 
 
 def test_the_shop_is_off_by_default_and_leaves_the_store_unchanged() -> None:
-    store, both = render_chart({}), render({"shop": PLAIN}, imageTag="next")
+    store, both = render_chart(PLAINTEXT), render(PLAIN_SHOP, imageTag="next")
     assert not [name for _, name in store if "shop" in name]
     assert store.items() <= both.items()
-    assert render_chart({"shop": None}) == store  # `--reuse-values` of a release without a shop
+    assert render_chart(PLAINTEXT | {"shop": None}) == store  # `--reuse-values` of an old release
     assert re.search(r"^ARG EXTRAS=.*\bshop\b", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE)
 
 
@@ -61,7 +62,7 @@ def test_stripe_is_on_in_every_pod_and_only_payment_has_its_secrets() -> None:
         assert any(each["name"] == "stripe" for each in pod["volumes"]) == is_payment
 
 
-@pytest.mark.parametrize("base", [{"shop": PLAIN}, SECURE], ids=["plain", "secure"])
+@pytest.mark.parametrize("base", [PLAIN_SHOP, SECURE], ids=["plain", "secure"])
 def test_objects_are_valid_and_every_peer_is_served(base: Document) -> None:
     objects = render(base)
     for (kind, _), each in objects.items():
@@ -194,4 +195,13 @@ def test_gate_judges_only_the_new_pods(calls, verdicts, tmp_path: Path) -> None:
 )
 def test_chart_rejects_bad_shop_values(shop: Document, problem: str) -> None:
     with pytest.raises(AssertionError, match=problem):
-        render({"shop": PLAIN}, **shop)
+        render(PLAIN_SHOP, **shop)
+
+
+def test_the_shop_trusts_the_network_only_if_tls_is_disabled() -> None:
+    for base in (PLAIN_SHOP, SECURE):
+        for spec in select(render(base), "Deployment").values():
+            names = {each["name"] for each in spec["template"]["spec"]["containers"][0]["env"]}
+            assert ("DYNAMO_SHOP_ALLOW_UNAUTHENTICATED" in names) == (base is PLAIN_SHOP)
+    with pytest.raises(AssertionError, match=r"both of shop\.credentials"):
+        render({"shop": PLAIN})

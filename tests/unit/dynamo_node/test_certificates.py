@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
-from structlog.testing import capture_logs
 
 from dynamo.config import ConfigError, SecurityConfig, TlsConfig, builtin
 from dynamo.errors import InvalidCertificate, InvalidRequest
@@ -26,7 +25,6 @@ from dynamo_node.local.cluster_directory import ClusterDirectory
 from dynamo_node.local.secure import create_secrets, secure_config
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.run import warn_if_unprotected
 
 Certs = Callable[..., tuple[object, str]]
 
@@ -295,30 +293,6 @@ def test_a_secure_directory_stays_secure_even_if_moved(tmp_path: Path) -> None:
     config = ClusterDirectory(moved).adopt(builtin(1))
     assert config.security == secure_config(builtin(1), moved).security
     assert (moved / "certs/ca.crt").read_bytes() == ca
-
-
-@pytest.mark.parametrize(
-    ("address", "tls", "warns"),
-    [
-        ("127.0.0.1", None, False),
-        ("0.0.0.0", None, True),
-        ("0.0.0.0", TlsConfig(mode="optional"), True),
-        ("0.0.0.0", TlsConfig(client_certificates="optional"), True),
-        ("0.0.0.0", TlsConfig(), False),
-    ],
-)
-def test_an_unprotected_listener_is_reported(address: str, tls: TlsConfig, warns: bool) -> None:
-    config = replace(builtin(1), security=SecurityConfig(tls=tls))
-    with capture_logs() as logs:
-        warn_if_unprotected(config, replace(config.nodes[0], listen_address=address))
-    assert ["remedy" in entry for entry in logs] == [True] * warns
-
-
-def test_a_listener_with_authorization_is_not_reported() -> None:
-    config = replace(builtin(1), security=SecurityConfig(tls=TlsConfig(), authorization="required"))
-    with capture_logs() as logs:
-        warn_if_unprotected(config, replace(config.nodes[0], listen_address="0.0.0.0"))
-    assert not logs
 
 
 @pytest.mark.long

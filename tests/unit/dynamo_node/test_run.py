@@ -219,6 +219,6 @@ def test_a_host_name_that_resolves_to_loopback_is_reported(
     config = builtin(1)
     node = replace(config.nodes[0], address=address, listen_address=listen_address)
     options = RunOptions(replace(config, nodes=(node,)), "n1", data=tmp_path / "n1", cluster_id=ID)
-    assert run(options, Daemon().serve) == 0
+    assert run(replace(options, allows_unauthenticated=not warns), Daemon().serve) == 0
     log = capfd.readouterr().err
     assert ("resolves to 127.0.1.1" in log, "listen_address" in log) == (warns, warns)
