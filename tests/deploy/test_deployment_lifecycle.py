@@ -138,9 +138,8 @@ async def check_strangers_are_refused(site: Orchestrator) -> None:
         assert await stranger.run("dynamo", *options, "get", "cart", "key 1") == (1, "")
 
 
-@pytest.mark.parametrize("authorization", ["disabled", "required"])
-async def test_the_chart_creates_its_certificates(engine: Engine, authorization: str) -> None:
-    site = Kubernetes(engine, {"authorization": authorization}, {})
+async def test_the_chart_creates_its_certificates(engine: Engine) -> None:
+    site = Kubernetes(engine, {"authorization": "required"}, {})
     await site.scale(3)
     await until_members(site, 3)
     await engine.containers["dynamo-0"].check("dynamo", "table", "create", "cart", "pr=0")
@@ -287,10 +286,9 @@ async def test_the_unit_starts_with_the_guides_file_and_certificates(engine: Eng
 
 
 async def test_up_passes_the_consent_on_to_its_nodes_and_workers(engine: Engine) -> None:
-    config = (
-        "{cluster: {id: local}, nodes: {n1: {port: 7400, listen_address: 0.0.0.0, workers: 2}}}"
-    )
-    (engine.volume("n1") / "cluster.yml").write_text(config)
+    nodes = {"n1": {"port": 7400, "listen_address": "0.0.0.0", "workers": 2}}
+    config = {"cluster": {"id": "local"}, "nodes": nodes, "tables": {}}
+    (engine.volume("n1") / "cluster.yml").write_text(json.dumps(config))
     host = engine.create("n1", {"/var/lib/n1": engine.volume("n1")}, directory="/var/lib/n1")
     command = ["dynamo-node", "up", "--config=cluster.yml"]
     assert (await host.run(*command))[0] == 2

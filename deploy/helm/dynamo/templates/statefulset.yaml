@@ -74,11 +74,11 @@ spec:
             {{- if ne .Values.tls.mode "required" }}
             - {name: DYNAMO_NODE_ALLOW_UNAUTHENTICATED, value: "1"}
             {{- end }}
-            {{- if $tls.node }}
-            # For `dynamo`, in the preStop hook and in `kubectl exec`.
-            - {name: DYNAMO_TLS_CA, value: /etc/dynamo-tls/ca.crt}
-            - {name: DYNAMO_TLS_CERT, value: /etc/dynamo-tls/tls.crt}
-            - {name: DYNAMO_TLS_KEY, value: /etc/dynamo-tls/tls.key}
+            {{- if $tls.isGenerated }}
+            # For `kubectl exec POD -- dynamo …`. The node's own key already gives access to everything.
+            - {name: DYNAMO_TLS_CA, value: /etc/dynamo-admin/ca.crt}
+            - {name: DYNAMO_TLS_CERT, value: /etc/dynamo-admin/tls.crt}
+            - {name: DYNAMO_TLS_KEY, value: /etc/dynamo-admin/tls.key}
             {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
@@ -115,6 +115,9 @@ spec:
                   - -c
                   - >-
                     exec dynamo --seeds {{ $name }}.{{ include "dynamo.domain" . }}:7400
+                    {{- if $tls.node }}
+                    --tls-ca /etc/dynamo-tls/ca.crt --tls-cert /etc/dynamo-tls/tls.crt --tls-key /etc/dynamo-tls/tls.key
+                    {{- end }}
                     doctor --can-stop "$POD_NAME" --wait-s {{ $wait }}
           {{- end }}
           resources: {{ toJson .Values.resources }}
@@ -125,6 +128,9 @@ spec:
             {{- if $tls.node }}
             - {name: tls, mountPath: /etc/dynamo-tls, readOnly: true}
             {{- end }}
+            {{- if $tls.isGenerated }}
+            - {name: admin, mountPath: /etc/dynamo-admin, readOnly: true}
+            {{- end }}
             {{- if .Values.encryption.secretName }}
             - {name: encryption, mountPath: /etc/dynamo-encryption, readOnly: true}
             {{- end }}
@@ -133,6 +139,9 @@ spec:
         - {name: tmp, emptyDir: {}}
         {{- with $tls.node }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- if $tls.isGenerated }}
+        - {name: admin, secret: {secretName: {{ $tls.admin }}, defaultMode: 0440, optional: true}}
         {{- end }}
         {{- with .Values.encryption.secretName }}
         - {name: encryption, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
