@@ -287,7 +287,7 @@ async def test_the_unit_starts_with_the_guides_file_and_certificates(engine: Eng
 
 async def test_up_passes_the_consent_on_to_its_nodes_and_workers(engine: Engine) -> None:
     nodes = {"n1": {"port": 7400, "listen_address": "0.0.0.0", "workers": 2}}
-    config = {"cluster": {"id": "local"}, "nodes": nodes, "tables": {}}
+    config = {"cluster": {"name": "up", "id": "local"}, "nodes": nodes, "tables": {}}
     (engine.volume("n1") / "cluster.yml").write_text(json.dumps(config))
     host = engine.create("n1", {"/var/lib/n1": engine.volume("n1")}, directory="/var/lib/n1")
     command = ["dynamo-node", "up", "--config=cluster.yml"]
