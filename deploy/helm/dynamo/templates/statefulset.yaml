@@ -1,5 +1,6 @@
+{{- $tls := include "dynamo.tls" . | fromJson }}
 {{- $name := include "dynamo.name" . }}
-{{- $scheme := ternary "https" "http" (not (empty .Values.tls.secretName)) }}
+{{- $scheme := ternary "https" "http" (not (empty $tls.node)) }}
 {{- /* `helm upgrade --reuse-values` from an older chart lacks this value. */}}
 {{- $wait := int (ternary .Values.safeStopWaitSeconds 600 (hasKey .Values "safeStopWaitSeconds")) }}
 apiVersion: apps/v1
@@ -70,6 +71,15 @@ spec:
             - name: DYNAMO_NODE_HOST
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- end }}
+            {{- if ne .Values.tls.mode "required" }}
+            - {name: DYNAMO_NODE_ALLOW_UNAUTHENTICATED, value: "1"}
+            {{- end }}
+            {{- if $tls.isGenerated }}
+            # For `kubectl exec POD -- dynamo …`. The node's own key already gives access to everything.
+            - {name: DYNAMO_TLS_CA, value: /etc/dynamo-admin/ca.crt}
+            - {name: DYNAMO_TLS_CERT, value: /etc/dynamo-admin/tls.crt}
+            - {name: DYNAMO_TLS_KEY, value: /etc/dynamo-admin/tls.key}
+            {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -105,7 +115,7 @@ spec:
                   - -c
                   - >-
                     exec dynamo --seeds {{ $name }}.{{ include "dynamo.domain" . }}:7400
-                    {{- if .Values.tls.secretName }}
+                    {{- if $tls.node }}
                     --tls-ca /etc/dynamo-tls/ca.crt --tls-cert /etc/dynamo-tls/tls.crt --tls-key /etc/dynamo-tls/tls.key
                     {{- end }}
                     doctor --can-stop "$POD_NAME" --wait-s {{ $wait }}
@@ -115,8 +125,11 @@ spec:
             - {name: data, mountPath: /var/lib/dynamo}
             - {name: config, mountPath: /etc/dynamo, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.tls.secretName }}
+            {{- if $tls.node }}
             - {name: tls, mountPath: /etc/dynamo-tls, readOnly: true}
+            {{- end }}
+            {{- if $tls.isGenerated }}
+            - {name: admin, mountPath: /etc/dynamo-admin, readOnly: true}
             {{- end }}
             {{- if .Values.encryption.secretName }}
             - {name: encryption, mountPath: /etc/dynamo-encryption, readOnly: true}
@@ -124,8 +137,11 @@ spec:
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
         - {name: tmp, emptyDir: {}}
-        {{- with .Values.tls.secretName }}
+        {{- with $tls.node }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- if $tls.isGenerated }}
+        - {name: admin, secret: {secretName: {{ $tls.admin }}, defaultMode: 0440, optional: true}}
         {{- end }}
         {{- with .Values.encryption.secretName }}
         - {name: encryption, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
