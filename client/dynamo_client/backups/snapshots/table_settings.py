@@ -115,6 +115,8 @@ def warn_if_different(saved: dict[str, Any], table: TableConfig, holders: int) -
     if not differing:
         return
     actual = _format_settings({name: getattr(table, name) for name in differing})
+    if "n" in differing and not table.is_strong:  # otherwise R and W would follow N
+        differing |= {letter: wanted[letter] for letter in "rw"}
     expected = _format_settings(differing)
     first = "add nodes, then " if saved["n"] > holders else ""
     warn(
