@@ -28,6 +28,7 @@ codec.
 # Each export of dynamo_client goes to the first section whose pattern matches its module.
 SECTIONS = {
     "Connecting": r"\.(database|lazy\.client|session|tls|access_keys)$",
+    "Carts, logins and catalogs": r"\.commerce\.",
     "Tables": r"^dynamo_client\.(table|item|batch_writer|_requests\..*)$|\.update_results$",
     "Strong tables": r"\.(strong|locks)$",
     "Mappings": r"\.mapping$",
@@ -67,7 +68,7 @@ INTERNAL = {
     "with_order",
 }
 # Base classes whose members are listed under each subclass, because users never meet their names.
-HIDDEN_BASES = {"ChangeIterator", "InProcessNode", "Memoizing", "_ActionFields"}
+HIDDEN_BASES = {"ChangeIterator", "InProcessNode", "Memoizing", "OpensCommerce", "_ActionFields"}
 # Classes whose constructors users call, apart from those that consist of their fields.
 CONSTRUCTED = {"Client", "Embedded", "LocalCluster", "ReadCache", "ThreadedCluster"}
 LINE_LENGTH = 76

@@ -57,6 +57,9 @@ TARGETS = (
     Target(
         "sync/transactional.py", "transactions/table.py", "self._items", ("TransactionalTable",)
     ),
+    Target("sync/commerce.py", "commerce/carts.py", "carts", ("Carts",)),
+    Target("sync/commerce.py", "commerce/logins.py", "logins", ("Logins",)),
+    Target("sync/commerce.py", "commerce/catalog.py", "catalog", ("Catalog",)),
     Target("sync_backups.py", "backups/__init__.py", "backups"),
 )
 SYNC_NAMES = {"Maximum": "Extreme", "Minimum": "Extreme"}
@@ -100,12 +103,15 @@ WRAPPED_PARAMETERS = {
 
 def generate() -> dict[Path, str]:
     """Return the up-to-date text of each target file."""
-    return {PACKAGE / target.file: _generate_file(target) for target in TARGETS}
+    files: dict[Path, str] = {}
+    for target in TARGETS:
+        path = PACKAGE / target.file
+        files[path] = _generate_file(target, files.get(path) or path.read_text("utf-8"))
+    return files
 
 
-def _generate_file(target: Target) -> str:
+def _generate_file(target: Target, text: str) -> str:
     source = ast.parse((PACKAGE / target.source).read_text("utf-8"))
-    text = (PACKAGE / target.file).read_text("utf-8")
     for name in target.classes:
         scope = _find_class(ast.parse(text), SYNC_NAMES.get(name, name))
         text = _replace_wrappers(text, scope.body, _find_class(source, name).body, target)
@@ -160,8 +166,8 @@ def _render_wrapper(function: Function, target: Target) -> str:
         call = f"connection.run({call.removeprefix('self._')})"
     elif is_async and target.delegate == "self._items":
         call = f"self._connector.call(lambda: {call})"
-    elif target.delegate == "mapping":
-        preamble = "connection, mapping = self._binding.resolve()\n"
+    elif target.delegate in ("mapping", "carts", "logins", "catalog"):
+        preamble = f"connection, {target.delegate} = self._binding.resolve()\n"
         call = f"connection.run({call})"
     elif is_async:  # administration changes state that no reset could repair after an interrupt
         call = f"{'self._connector' if target.classes else 'db'}.wait(lambda: {call})"

@@ -57,6 +57,7 @@ from dynamo_client.database import Database, connect
 from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
+    CartFull,
     Closed,
     NoNodeAnswered,
     NotAnInteger,
@@ -83,6 +84,10 @@ if TYPE_CHECKING:
     )
     from dynamo.transactions.values import LogPage, LogRecord, Record, Written
     from dynamo_client.batch_writer import BatchWriter, WritesFailed
+    from dynamo_client.commerce.cart_views import Cart
+    from dynamo_client.commerce.carts import Carts
+    from dynamo_client.commerce.catalog import Catalog, Page
+    from dynamo_client.commerce.logins import Login, Logins
     from dynamo_client.lazy.client import Client
     from dynamo_client.locks import LeaseLost, Lock, LockHeld
     from dynamo_client.mapping import TableMapping
@@ -102,6 +107,10 @@ if TYPE_CHECKING:
 export_lazily(
     __name__,
     {
+        "dynamo_client.commerce.cart_views": "Cart",
+        "dynamo_client.commerce.carts": "Carts",
+        "dynamo_client.commerce.catalog": "Catalog Page",
+        "dynamo_client.commerce.logins": "Login Logins",
         "dynamo.transactions.schema": (
             "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
             "encode_number"
@@ -139,6 +148,10 @@ __all__ = [
     "BatchWriter",
     "CannotDecode",
     "CannotEncode",
+    "Cart",
+    "CartFull",
+    "Carts",
+    "Catalog",
     "Change",
     "Changes",
     "Client",
@@ -173,6 +186,8 @@ __all__ = [
     "LogInfo",
     "LogPage",
     "LogRecord",
+    "Login",
+    "Logins",
     "LossyValue",
     "NoNodeAnswered",
     "NotAnInteger",
@@ -180,6 +195,7 @@ __all__ = [
     "OutOfBounds",
     "OutcomeUnknown",
     "Overloaded",
+    "Page",
     "PermissionDenied",
     "PreconditionFailed",
     "ProtocolViolation",

@@ -11,7 +11,7 @@ start quickly. tests/architecture/test_client_imports.py lists those modules.
 import asyncio
 import os
 import warnings
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from math import ceil
@@ -78,6 +78,7 @@ from dynamo_client.caching.own_writes import invalidate_table
 from dynamo_client.caching.read_cache import ReadCache, check_cache
 from dynamo_client.caching.reads import CachedReads
 from dynamo_client.codecs import CODECS, MSGPACK, RAW, Codec
+from dynamo_client.commerce.opening import OpensCommerce
 from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
 from dynamo_client.strong import StrongTable, strong_outcome
@@ -162,7 +163,7 @@ def connect(
     )
 
 
-class Database:
+class Database(OpensCommerce):
     """A connection to a cluster.
 
     Use it only in the process and the event loop that opened it. Anywhere else, its requests raise
@@ -872,11 +873,20 @@ class Database:
 
     async def _open_or_create_strong(self, name: str, codec: Codec | None) -> StrongTable:
         if self._lacks_mapping(name):
-            if name not in self._creations:  # concurrent calls share one proposal
-                self._creations[name] = task = asyncio.create_task(self._create_strong(name))
-                task.add_done_callback(lambda _: self._creations.pop(name))
-            await asyncio.shield(self._creations[name])
+            await self._create_once(name, partial(self._create_strong, name))
         return self._open_strong(name, codec)
+
+    async def _create_once(
+        self, name: str, create: Callable[[], Coroutine[Any, Any, None]]
+    ) -> None:
+        """Let concurrent calls share one proposal of a table."""
+        if name not in self._creations:
+            self._creations[name] = task = asyncio.create_task(create())
+            task.add_done_callback(lambda _: self._creations.pop(name))
+        await asyncio.shield(self._creations[name])
+
+    async def _resolve(self) -> "Database":
+        return self
 
     async def _create_strong(self, name: str) -> None:
         await self.tables()

@@ -53,6 +53,12 @@ class NotFound(DynamoError):
     kind = "not found"
 
 
+class CartFull(InvalidRequest):
+    """The change would take a cart past one of its limits. Nothing was changed."""
+
+    kind = "cart full"
+
+
 class NotAnInteger(InvalidRequest):
     """An increment found a value that is not a signed 64-bit integer, and left it unchanged."""
 

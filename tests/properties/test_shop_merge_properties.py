@@ -12,25 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from shop.store import MemoryHandoff, MemoryStore
 
+from dynamo_client.commerce.cart_state import EMPTY, CartState, LineEdit, lines, merge_parts
+from dynamo_client.commerce.login_records import LoginRecord, encode_login
 from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import CartTable, build_draft
-from dynamo_shop.services.cart.logic import (
-    EMPTY,
-    Cart,
-    LineEdit,
-    add_item,
-    lines,
-    merge_parts,
-    remove_line,
-    set_quantity,
-)
-from dynamo_shop.services.session.logic import (
-    Session,
-    SessionState,
-    merge_sessions,
-    revoke_session,
-    touch_session,
-)
+from dynamo_shop.services.cart.logic import add_item, remove_line, set_quantity
+from dynamo_shop.services.session.logic import read_session, touch_session
 from dynamo_shop.store.isolation import Isolation
 
 IDS = st.sampled_from([f"r{i}" for i in range(6)])
@@ -40,14 +27,14 @@ SITES = 3
 
 
 @st.composite
-def any_cart(draw: st.DrawFn) -> Cart:
+def any_cart(draw: st.DrawFn) -> CartState:
     removed = draw(st.dictionaries(IDS, st.integers(0, 9)))
     marks = draw(st.dictionaries(IDS, MARKS))
-    return Cart({id: mark for id, mark in marks.items() if id not in removed}, removed)
+    return CartState({id: mark for id, mark in marks.items() if id not in removed}, removed)
 
 
 SESSIONS = st.builds(
-    Session,
+    LoginRecord,
     st.sampled_from(["alice", "bob"]),
     st.integers(0, 9),
     st.integers(1, 9),
@@ -57,7 +44,7 @@ SESSIONS = st.builds(
 
 
 @given(any_cart(), any_cart(), any_cart())
-def test_carts_are_a_semilattice(a: Cart, b: Cart, c: Cart) -> None:
+def test_carts_are_a_semilattice(a: CartState, b: CartState, c: CartState) -> None:
     assert a.merge(b) == b.merge(a)
     assert a.merge(b).merge(c) == a.merge(b.merge(c))
     assert a.merge(a) == a == a.merge(EMPTY)
@@ -66,7 +53,7 @@ def test_carts_are_a_semilattice(a: Cart, b: Cart, c: Cart) -> None:
 
 
 @given(any_cart(), any_cart())
-def test_delta_restores_the_merged_cart(a: Cart, b: Cart) -> None:
+def test_delta_restores_the_merged_cart(a: CartState, b: CartState) -> None:
     both = a.merge(b)
     assert a.merge(both.delta_since(a)) == both
     assert both.delta_since(both) == EMPTY
@@ -74,7 +61,7 @@ def test_delta_restores_the_merged_cart(a: Cart, b: Cart) -> None:
 
 
 @given(SESSIONS, SESSIONS, SESSIONS)
-def test_sessions_are_a_semilattice(a: Session, b: Session, c: Session) -> None:
+def test_sessions_are_a_semilattice(a: LoginRecord, b: LoginRecord, c: LoginRecord) -> None:
     assert a.merge(b) == b.merge(a)
     assert a.merge(b).merge(c) == a.merge(b.merge(c))
     assert a.merge(a) == a
@@ -82,14 +69,14 @@ def test_sessions_are_a_semilattice(a: Session, b: Session, c: Session) -> None:
 
 @given(SESSIONS, st.lists(SESSIONS, max_size=4), st.data())
 def test_revocation_survives_any_merge(
-    session: Session, others: list[Session], data: st.DataObject
+    session: LoginRecord, others: list[LoginRecord], data: st.DataObject
 ) -> None:
-    order = data.draw(st.permutations([revoke_session(session), *others]))
-    assert merge_sessions(order).state(0) is SessionState.REVOKED
+    order = data.draw(st.permutations([LoginRecord.revoke(session), *others]))
+    assert read_session([*map(encode_login, order)]).revoked
 
 
 @given(SESSIONS, st.integers(0, 99), st.integers(0, 99))
-def test_no_touch_is_lost(session: Session, here_ms: int, there_ms: int) -> None:
+def test_no_touch_is_lost(session: LoginRecord, here_ms: int, there_ms: int) -> None:
     session = session._replace(revoked=False, expires_ms=100)
     here, there = touch_session(session, here_ms), touch_session(session, there_ms)
     both = here.merge(there)
@@ -125,7 +112,7 @@ class Sites:
     def sync(self, site: int, other: int) -> None:
         self.carts[site] = self.carts[site].merge(self.carts[other])
 
-    def change(self, site: int, change: Callable[[Cart], Cart]) -> None:
+    def change(self, site: int, change: Callable[[CartState], CartState]) -> None:
         self.carts[site] = change(self.carts[site])
 
 
@@ -137,19 +124,19 @@ class StoredSites:
         self._tables = [MemoryStore().table("shop_cart") for _ in range(SITES)]
 
     @property
-    def carts(self) -> list[Cart]:
+    def carts(self) -> list[CartState]:
         return [build_draft(self._run(self._read(site)).values).cart for site in range(SITES)]
 
     def sync(self, site: int, other: int) -> None:
         self._tables[site].sync_from(self._tables[other])
 
-    def change(self, site: int, change: Callable[[Cart], Cart]) -> None:
+    def change(self, site: int, change: Callable[[CartState], CartState]) -> None:
         self._run(self._update(site, change))
 
     async def _read(self, site: int) -> Any:
         return await self._table(site).get("ann", timeout_ms=1000)
 
-    async def _update(self, site: int, change: Callable[[Cart], Cart]) -> None:
+    async def _update(self, site: int, change: Callable[[CartState], CartState]) -> None:
         table = self._table(site)
         await table.update("ann", lambda parts: build_draft(parts).after(change), timeout_ms=1000)
 

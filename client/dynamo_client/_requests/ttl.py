@@ -38,7 +38,11 @@ def to_reported_ms(expiry_ms: int) -> int:
 
 def to_datetime(expiry_ms: int) -> datetime | None:
     """Return an expiry in UTC, or None for NEVER."""
-    return None if expiry_ms == expiry_times.NEVER else _EPOCH + timedelta(milliseconds=expiry_ms)
+    return None if expiry_ms == expiry_times.NEVER else from_ms(expiry_ms)
+
+
+def from_ms(time_ms: int) -> datetime:
+    return _EPOCH + timedelta(milliseconds=time_ms)
 
 
 def parse_ttl_ms(ttl: object) -> int:

@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from dynamo.operations.load.summary import LoadReport
     from dynamo_client._requests.document import Document, Options
     from dynamo_client.batch_writer import BatchWriter
+    from dynamo_client.commerce.carts import Carts
+    from dynamo_client.commerce.catalog import Catalog
+    from dynamo_client.commerce.logins import Logins
     from dynamo_client.documents import Counter, Map, Set
     from dynamo_client.lazy.transactions import LazyTransactions
     from dynamo_client.locks import Lock
@@ -30,6 +33,9 @@ if TYPE_CHECKING:
 export_lazily(
     __name__,
     {
+        "dynamo_client.commerce.carts": "Carts",
+        "dynamo_client.commerce.catalog": "Catalog",
+        "dynamo_client.commerce.logins": "Logins",
         "dynamo.config": "NodeConfig",
         "dynamo.operations.load.summary": "LoadReport",
         "dynamo_client._requests.document": "Document Options",
@@ -52,6 +58,8 @@ export_lazily(
 
 __all__ = [
     "BatchWriter",
+    "Carts",
+    "Catalog",
     "Change",
     "Changes",
     "Counter",
@@ -63,6 +71,7 @@ __all__ = [
     "Leases",
     "LoadReport",
     "Lock",
+    "Logins",
     "Map",
     "NodeConfig",
     "Options",

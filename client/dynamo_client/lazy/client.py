@@ -16,6 +16,7 @@ from dynamo_client._requests.handles import Reads
 from dynamo_client._runtime import lazy_types as lazy
 from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import MSGPACK, Codec
+from dynamo_client.commerce.opening import OpensCommerce
 from dynamo_client.database import Database, connect
 from dynamo_client.errors import Closed
 from dynamo_client.lazy.tables import LazyStrongTable, LazyTable, forward
@@ -41,7 +42,7 @@ class ClientOptions(TypedDict, total=False):
     regions: str | Sequence[str] | None
 
 
-class Client:
+class Client(OpensCommerce):
     """Connects on first use in each event loop, and disconnects when `asyncio.run` ends.
 
     Because the first request opens the connection, any request may raise the errors of `connect`.

@@ -65,6 +65,7 @@ from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.operations import Write
 from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.handles import Reads
+from dynamo_client._requests.ttl import Duration
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 from dynamo_client._runtime.lazy_exports import export_lazily
 from dynamo_client.caching.read_cache import ReadCache
@@ -72,6 +73,7 @@ from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
+    CartFull,
     Closed,
     NoNodeAnswered,
     NotAnInteger,
@@ -101,11 +103,15 @@ if TYPE_CHECKING:
     )
     from dynamo.transactions.values import LogPage, LogRecord, Record, Written
     from dynamo_client.batch_writer import WritesFailed
+    from dynamo_client.commerce.cart_views import Cart
+    from dynamo_client.commerce.catalog import Page
+    from dynamo_client.commerce.logins import Login
     from dynamo_client.locks import LeaseLost, LockHeld
     from dynamo_client.streams.changes import Change
     from dynamo_client.streams.strong_changes import StrongChange
     from dynamo_client.streams.strong_entries import StrongEntry
     from dynamo_client.sync.batch_writer import BatchWriter
+    from dynamo_client.sync.commerce import Carts, Catalog, Logins
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries
     from dynamo_client.sync.locks import Lock
@@ -119,6 +125,10 @@ if TYPE_CHECKING:
 export_lazily(
     __name__,
     {
+        "dynamo_client.commerce.cart_views": "Cart",
+        "dynamo_client.commerce.catalog": "Page",
+        "dynamo_client.commerce.logins": "Login",
+        "dynamo_client.sync.commerce": "Carts Catalog Logins",
         "dynamo.transactions.schema": (
             "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
             "encode_number"
@@ -155,6 +165,10 @@ __all__ = [
     "BatchWriter",
     "CannotDecode",
     "CannotEncode",
+    "Cart",
+    "CartFull",
+    "Carts",
+    "Catalog",
     "Change",
     "Changes",
     "Client",
@@ -189,6 +203,8 @@ __all__ = [
     "LogInfo",
     "LogPage",
     "LogRecord",
+    "Login",
+    "Logins",
     "LossyValue",
     "NoNodeAnswered",
     "NotAnInteger",
@@ -196,6 +212,7 @@ __all__ = [
     "OutOfBounds",
     "OutcomeUnknown",
     "Overloaded",
+    "Page",
     "PermissionDenied",
     "PreconditionFailed",
     "ProtocolViolation",
@@ -425,6 +442,52 @@ class Database:
 
         self._defer(name)
         return TableMapping(self._connector, name, codec)
+
+    def carts(self, name: str = "carts", **settings: Any) -> "lazy.Carts":
+        """Open shopping carts. Their first request creates the table.
+
+        `name`: the table's name.
+        `settings`: further settings of a new table, such as `regions`, `n` or `ttl`.
+        """
+        open = methodcaller("carts", name, **settings)
+        return lazy.Carts(self._connector, name, open)
+
+    def logins(
+        self,
+        name: str = "logins",
+        *,
+        idle: Duration = "30m",
+        lifetime: Duration = "30d",
+        **settings: Any,
+    ) -> "lazy.Logins":
+        """Open logins. Their first request creates the table.
+
+        `name`: the table's name.
+        `idle`: how long a login lasts without a `find` or an `update`.
+        `lifetime`: how long a new login lasts at most.
+        `settings`: further settings of a new table, such as `n` or `regions`. With several regions
+          it is a global table, so that a sign-out is final in all of them.
+        """
+        open = methodcaller("logins", name, idle=idle, lifetime=lifetime, **settings)
+        return lazy.Logins(self._connector, name, open)
+
+    def catalog(
+        self,
+        name: str = "products",
+        codec: Codec[V, MaybeV] | None = None,
+        *,
+        list_by: Sequence[str] = (),
+        **settings: Any,
+    ) -> "lazy.Catalog[V]":
+        """Open a catalog. Its first request creates its two tables.
+
+        `name`: the name of the products' table.
+        `codec`: converts products to and from fields, such as `typed(Product)`; by default MSGPACK.
+        `list_by`: the fields by which products can be listed. It cannot be changed later.
+        `settings`: further settings of the new tables, such as `regions` or `n`.
+        """
+        open = methodcaller("catalog", name, codec, list_by=list_by, **settings)
+        return lazy.Catalog(self._connector, name, open)
 
     def session(self, token: bytes = b"") -> "Session":
         """Start a session, or resume one from its token.

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from dynamo_client.streams.group import GroupOptions
     from dynamo_client.streams.strong_changes import StrongChange
     from dynamo_client.sync.batch_writer import BatchWriter
+    from dynamo_client.sync.commerce import Carts, Catalog, Logins
     from dynamo_client.sync.documents import Counter, Map, Set
     from dynamo_client.sync.group import Group
     from dynamo_client.sync.iterators import Changes, Entries, StrongChanges, StrongEntries
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 export_lazily(
     __name__,
     {
+        "dynamo_client.sync.commerce": "Carts Catalog Logins",
         "dynamo.config": "NodeConfig",
         "dynamo.operations.load.summary": "LoadReport",
         "dynamo_client._requests.document": "Options",
@@ -46,6 +48,8 @@ export_lazily(
 
 __all__ = [
     "BatchWriter",
+    "Carts",
+    "Catalog",
     "Change",
     "Changes",
     "ClientOptions",
@@ -55,6 +59,7 @@ __all__ = [
     "GroupOptions",
     "LoadReport",
     "Lock",
+    "Logins",
     "Map",
     "NodeConfig",
     "Options",

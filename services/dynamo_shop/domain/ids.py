@@ -16,8 +16,6 @@ DEFAULT_WAREHOUSE = "default"
 
 GUEST_PREFIX = "guest-"
 """Starts the user id of a customer who buys without registering."""
-MERGE_AS_PREFIX = "merge-as:"
-"""Starts the request id of an addition that keeps the rest of its id when its cart is merged."""
 
 _ID = re.compile(rf"[A-Za-z0-9._:@+-]{{1,{ID_CHARS_MAX}}}")
 _TOKEN = re.compile(

@@ -24,6 +24,7 @@ import structlog
 from google.protobuf.message import Message
 from starlette.requests import HTTPConnection, Request
 
+from dynamo_client.commerce.cart_state import MERGE_AS_PREFIX
 from dynamo_protos.shop import cart_pb2, config_pb2, currency_pb2, session_pb2, user_pb2
 from dynamo_shop.domain.crypto.access_tokens import Claims, TokenVerifier, read_unverified_user_id
 from dynamo_shop.domain.errors import (
@@ -34,7 +35,7 @@ from dynamo_shop.domain.errors import (
     NotFound,
     PeerFailed,
 )
-from dynamo_shop.domain.ids import MERGE_AS_PREFIX, is_guest
+from dynamo_shop.domain.ids import is_guest
 from dynamo_shop.domain.stripe_settings import CardNumberRefused, StripeAccount
 from dynamo_shop.gateway import RATE_LIMIT, SIGN_IN_LIMIT
 from dynamo_shop.gateway.cookies import (

@@ -22,21 +22,21 @@ _SERVER_TEST = "unit/dynamo_shop/runtime/test_shop_server.py"
 SHOP: tuple[Bound, ...] = (
     Bound(
         "products in a cart",
-        ("dynamo_shop.services.cart.logic:LINES_MAX",),
+        ("dynamo_client.commerce.cart_state:LINES_MAX",),
         "RESOURCE_EXHAUSTED for a new product; replica merges may exceed the limit",
         "",
         f"{_CART_TEST}::test_cart_line_limit",
     ),
     Bound(
         "live edits in a cart",
-        ("dynamo_shop.services.cart.logic:EDITS_MAX",),
+        ("dynamo_client.commerce.cart_state:EDITS_MAX",),
         "RESOURCE_EXHAUSTED; SetQuantity combines the edits of a line",
         "",
         f"{_CART_TEST}::test_cart_edit_limit",
     ),
     Bound(
         "tombstones in a cart, kept for 24 hours",
-        ("dynamo_shop.services.cart.logic:TOMBSTONES_MAX",),
+        ("dynamo_client.commerce.cart_state:TOMBSTONES_MAX",),
         "RESOURCE_EXHAUSTED; a purchase evicts the oldest instead",
         "",
         f"{_CART_TEST}::test_cart_tombstone_limit",
@@ -44,8 +44,8 @@ SHOP: tuple[Bound, ...] = (
     Bound(
         "stored parts of a cart, and their entries",
         (
-            "dynamo_shop.services.cart.documents:PARTS_MAX",
-            "dynamo_shop.services.cart.documents:ENTRIES_MAX",
+            "dynamo_client.commerce.cart_document:PARTS_MAX",
+            "dynamo_client.commerce.cart_document:ENTRIES_MAX",
         ),
         "the next change compacts the cart",
         "",
@@ -253,8 +253,8 @@ SHOP: tuple[Bound, ...] = (
 """Limits in the services of `dynamo-shop`."""
 
 SHOP_OTHER_LIMITS: dict[str, str] = {
-    "dynamo_shop.services.cart.logic:QUANTITY_MAX": "numeric range",
-    "dynamo_shop.services.cart.documents:SEPARATE_LINES_MAX": "more lines share a part",
+    "dynamo_client.commerce.cart_state:QUANTITY_MAX": "numeric range",
+    "dynamo_client.commerce.cart_document:SEPARATE_LINES_MAX": "more lines share a part",
     "dynamo_shop.services.inventory.logic:QUANTITY_MAX": "numeric range",
     "dynamo_shop.domain.money:UNITS_MAX": "numeric range",
     "dynamo_shop.cli.up:STOCK_MAX": "numeric range",

@@ -1,66 +1,41 @@
-"""Store a cart as a set of deltas ("parts") in a CRDT map.
-
-    lines    product -> parts    each ((request id, product, quantity, is_set, time), …)
-    removed  parts               each ((request id, time), …)
-
-The cart is the merge of its parts. A change adds parts atomically and removes nothing, so even a
-stale replica can accept it and concurrent changes cannot undo each other.
-
-Compaction replaces the observed parts with their merge. It adds no information, so it may fail, run
-twice or race with a change.
+"""Reads and writes of carts, which fall back to one replica without a quorum.
 
 Reads pass `pr=0`, so any R nodes answer them, as any W nodes accept a write. With fewer nodes, both
 use one. An incomplete read harms no addition, because adding a part twice changes nothing.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from dynamo_client import DynamoError, InvalidRequest, Item, OutcomeUnknown, Table, Unavailable
-from dynamo_shop.domain.errors import MalformedRecord, ShopError, UnreadableValue
+from dynamo_client.commerce import cart_document
+from dynamo_client.commerce.cart_document import add_delta, compact, needs_compaction
+from dynamo_client.commerce.cart_state import EMPTY, CartState, build_withdrawal, merge_parts
+from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.domain.library_errors import as_shop_errors
 from dynamo_shop.runtime.service import WallClock
-from dynamo_shop.services.cart.logic import (
-    EDITS_MAX,
-    EMPTY,
-    TOMBSTONES_MAX,
-    Cart,
-    LineEdit,
-    build_withdrawal,
-    merge_parts,
-    prune_tombstones,
-)
 from dynamo_shop.services.cart.shown import is_unused
 from dynamo_shop.store.handoff import NODE_WAIT_MS, POLL_MS, HandoffWatch
 from dynamo_shop.store.isolation import QUORUM_WAIT_MS, Isolation, lacks_quorum
 from dynamo_shop.util.deadline import Deadline
 
-PARTS_MAX = 64
-"""Part count that triggers compaction. Raising it slows reads; lowering it makes more changes pay
-for a second write."""
-ENTRIES_MAX = 2 * (EDITS_MAX + TOMBSTONES_MAX)
-"""Entry count, including duplicates across parts, that triggers compaction. A cart of this size
-fits the store's 1 MiB limit for one change."""
-SEPARATE_LINES_MAX = 30
-"""Products per write stored under their own names; beyond this they share one part, because the
-store accepts 64 entries per atomic change."""
 ALL_REPLICAS_WAIT_MS = 100
 """How long a removal waits for the replicas beyond a quorum. Raising it slows removals while a node
 is silent; lowering it lets more of them miss an addition that fell back to one replica."""
 
-_LINES, _REMOVED = "lines", "removed"
-_SHARED_KEY = "*"
-"""Map key of a part with many products. Readers use the product ids inside the parts."""
 _PAUSE_MS = 10.0
+
+decode_parts = as_shop_errors()(cart_document.decode_parts)
 
 
 class CartDraft(NamedTuple):
     """A cart as read (`seen`) and with pending changes applied (`cart`)."""
 
-    seen: Cart
-    cart: Cart
+    seen: CartState
+    cart: CartState
     is_retry: bool = False
     """Whether the cart already contained all or part of a change."""
     moved: frozenset[str] = frozenset()
@@ -68,29 +43,29 @@ class CartDraft(NamedTuple):
     may_be_incomplete: bool = False
     """Whether fewer than R owners were read."""
 
-    def after(self, change: Callable[[Cart], Cart]) -> CartDraft:
+    def after(self, change: Callable[[CartState], CartState]) -> CartDraft:
         """Apply `change`, which returns the same object if the cart already contains it."""
         cart = change(self.cart)
         return self._replace(cart=cart, is_retry=self.is_retry or cart is self.cart)
 
-    def including(self, other: Cart) -> CartDraft:
+    def including(self, other: CartState) -> CartDraft:
         """Add what another read has observed."""
         if other == EMPTY:
             return self
         return self._replace(seen=self.seen.merge(other), cart=self.cart.merge(other))
 
-    def delta(self) -> Cart:
+    def delta(self) -> CartState:
         """Return the delta to write. A retry rewrites the whole cart: the first attempt, and what
         it removed, may exist on only one replica."""
         delta = self.cart.delta_since(self.seen)
         return self.cart if self.is_retry or delta == EMPTY else delta
 
 
-class IncompleteParts(list[Cart]):
+class IncompleteParts(list[CartState]):
     """The parts that a read of fewer than R owners has found."""
 
 
-def build_draft(parts: Sequence[Cart]) -> CartDraft:
+def build_draft(parts: Sequence[CartState]) -> CartDraft:
     cart = merge_parts(parts)
     return CartDraft(cart, cart, may_be_incomplete=isinstance(parts, IncompleteParts))
 
@@ -122,7 +97,7 @@ class CartTable:
     async def read_replica(self, key: str, timeout_ms: float) -> CartDraft:
         """Like `get`, but raise Unavailable unless an owner or a hint answers."""
 
-        async def read(use_one: bool, timeout_ms: float) -> list[Cart]:
+        async def read(use_one: bool, timeout_ms: float) -> list[CartState]:
             return await self._read_parts(key, **_build_read_options(use_one, timeout_ms), pr=1)
 
         return build_draft(await self._isolation.run_with_fallback(read, timeout_ms))
@@ -198,11 +173,13 @@ class CartTable:
             drafts.append(build_draft(_decode_item(result)))
         return drafts
 
-    async def add(self, key: str, delta: Cart, timeout_ms: float) -> None:
+    async def add(self, key: str, delta: CartState, timeout_ms: float) -> None:
         """Write a delta to a quorum without reading the cart."""
         await self._write(key, delta, False, min(QUORUM_WAIT_MS, timeout_ms))
 
-    async def save_marks(self, key: str, delta: Cart, timeout_ms: float, *, use_one: bool) -> None:
+    async def save_marks(
+        self, key: str, delta: CartState, timeout_ms: float, *, use_one: bool
+    ) -> None:
         """Write what a read records (shown.py). Raises DynamoError."""
         await self._write(key, delta, use_one, timeout_ms)
 
@@ -230,18 +207,18 @@ class CartTable:
         draft = fn(parts)
         write, left_ms = partial(self._write_draft, key, draft), deadline.left_ms()
         use_one = await (write(True, left_ms) if use_one else run(write, left_ms))
-        if _needs_compaction(parts) and not deadline.is_over():
+        if needs_compaction(parts) and not deadline.is_over():
             with suppress(DynamoError, ShopError):  # the write succeeded; the next one compacts
                 await self._write(key, None, use_one, deadline.left_ms() / 4)
         return Item([draft], b"")
 
     async def _read(
         self, key: str | bytes, use_one: bool, timeout_ms: float
-    ) -> tuple[list[Cart], bool]:
+    ) -> tuple[list[CartState], bool]:
         options = _build_read_options(use_one, timeout_ms)
         return await self._read_parts(key, **options, pr=0), use_one
 
-    async def _read_parts(self, key: str | bytes, **options: Any) -> list[Cart]:
+    async def _read_parts(self, key: str | bytes, **options: Any) -> list[CartState]:
         item = await self._table.get(key, **options)
         return _decode_item(item, is_one_replica=options.get("r") == 1)
 
@@ -258,19 +235,11 @@ class CartTable:
         return use_one
 
     async def _write(
-        self, key: str | bytes, delta: Cart | None, use_one: bool, timeout_ms: float
+        self, key: str | bytes, delta: CartState | None, use_one: bool, timeout_ms: float
     ) -> None:
         """Add `delta`, or compact if it is None. `timeout_ms` applies to each request."""
-        async with self._table.map(key, **_build_options(use_one, timeout_ms)).atomic() as document:
-            if delta is None:
-                delta = prune_tombstones(
-                    merge_parts(decode_parts(await document.get())), self._wall_ms()
-                )
-                await document.clear()
-            for name, part in encode_lines(delta):
-                await document.map(_LINES).set(name).add(part)
-            if delta.removed:
-                await document.set(_REMOVED).add(tuple(sorted(delta.removed.items())))
+        document = self._table.map(key, **_build_options(use_one, timeout_ms))
+        await (compact(document, self._wall_ms()) if delta is None else add_delta(document, delta))
 
 
 def _build_options(use_one: bool, timeout_ms: float) -> dict[str, Any]:
@@ -281,43 +250,6 @@ def _build_read_options(use_one: bool, timeout_ms: float) -> dict[str, Any]:
     return {"timeout_ms": timeout_ms, "r": 1 if use_one else None}
 
 
-def _needs_compaction(parts: Sequence[Cart]) -> bool:
-    entries = sum(len(part.edits) + len(part.removed) for part in parts)
-    return len(parts) > PARTS_MAX or entries > ENTRIES_MAX
-
-
-def encode_lines(cart: Cart) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """Yield (map key, part) pairs that cover all the cart's edits."""
-    edits = [(id, *edit) for id, edit in sorted(cart.edits.items())]
-    products = sorted({edit.product_id for edit in cart.edits.values()})
-    if len(products) > SEPARATE_LINES_MAX:
-        yield _SHARED_KEY, tuple(edits)
-        return
-    for product_id in products:
-        yield product_id, tuple(edit for edit in edits if edit[1] == product_id)
-
-
-def _decode_item(item: Item, *, is_one_replica: bool = False) -> list[Cart]:
+def _decode_item(item: Item, *, is_one_replica: bool = False) -> list[CartState]:
     parts = decode_parts(item.get({}))
     return IncompleteParts(parts) if item.partial or is_one_replica else parts
-
-
-def decode_parts(document: Mapping[str, Any]) -> list[Cart]:
-    """Decode a document's parts. Raises UnreadableValue."""
-    try:
-        if others := sorted(document.keys() - {_LINES, _REMOVED}):
-            raise UnreadableValue(
-                f"unknown cart field {others[0]!r}; a newer version or another program wrote it"
-            )
-        lines = [part for line in document.get(_LINES, {}).values() for part in line]
-        edits = [{str(id): _decode_edit(*fields) for id, *fields in part} for part in lines]
-        removed = [
-            {str(id): int(when_ms) for id, when_ms in part} for part in document.get(_REMOVED, ())
-        ]
-    except (TypeError, ValueError, AttributeError) as error:
-        raise MalformedRecord("cart", error) from error
-    return [*(Cart(part, {}) for part in edits), *(Cart({}, part) for part in removed)]
-
-
-def _decode_edit(product_id: Any, quantity: Any, is_set: Any, stamp_ms: Any) -> LineEdit:
-    return LineEdit(str(product_id), int(quantity), bool(is_set), int(stamp_ms))

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TypeAlias
 
 from dynamo_client import DynamoError, Unavailable
+from dynamo_client.commerce.cart_state import EMPTY, CartState, lines
 from dynamo_protos.shop import cart_pb2, cart_pb2_grpc, common_pb2, privacy_pb2
 from dynamo_protos.shop.cart_pb2 import CART_DISPLAY_NONE, CART_DISPLAY_PART, CART_DISPLAY_WHOLE
 from dynamo_shop.domain.errors import InvalidArgument
@@ -22,13 +23,10 @@ from dynamo_shop.services.cart.documents import (
     build_draft,
 )
 from dynamo_shop.services.cart.logic import (
-    EMPTY,
-    Cart,
     add_item,
     add_items,
     clear_observed,
     context_of,
-    lines,
     merge_guest_cart,
     remove_line,
     set_quantity,
@@ -250,7 +248,7 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
         return draft
 
     async def _change_line(
-        self, request: Request, change: Callable[[Cart], Cart], timeout_ms: float
+        self, request: Request, change: Callable[[CartState], CartState], timeout_ms: float
     ) -> cart_pb2.Cart:
         check_id("cart_id", request.cart_id)
         check_id("product_id", request.product_id)
@@ -273,10 +271,10 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def _change(
         self,
         cart_id: str,
-        change: Callable[[Cart], Cart],
+        change: Callable[[CartState], CartState],
         display: Display,
         timeout_ms: float,
-        observed: Cart = EMPTY,
+        observed: CartState = EMPTY,
     ) -> cart_pb2.Cart:
         after = await self._carts.apply_change(
             cart_id,

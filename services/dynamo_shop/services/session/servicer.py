@@ -7,7 +7,9 @@ import secrets
 from collections.abc import Callable
 
 from dynamo_client import OutcomeUnknown, Unavailable
+from dynamo_client.commerce.login_records import LoginRecord, encode_login
 from dynamo_protos.shop import session_pb2, session_pb2_grpc
+from dynamo_protos.shop.session_pb2 import SESSION_STATE_EXPIRED
 from dynamo_shop.domain.errors import Indeterminate, InProgress, NotFound
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
@@ -15,15 +17,9 @@ from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.session.cache import WriteThroughCache
 from dynamo_shop.services.session.logic import (
     ID_BYTES,
-    Session,
-    SessionState,
-    apply_generation,
-    as_value,
     create_session,
     derive_session_id,
-    from_value,
-    merge_sessions,
-    revoke_session,
+    read_session,
     store_key,
     touch_session,
 )
@@ -39,24 +35,16 @@ GENERATIONS = TableSpec("shop_session_era", "siblings")
 """User id -> generation. It is the time of the last RevokeAll rather than a counter, so the later
 call wins across a partition."""
 
-_STATES = {
-    SessionState.ACTIVE: session_pb2.SESSION_STATE_ACTIVE,
-    SessionState.EXPIRED: session_pb2.SESSION_STATE_EXPIRED,
-    SessionState.REVOKED: session_pb2.SESSION_STATE_REVOKED,
-}
-
 
 class SessionService(session_pb2_grpc.SessionServiceServicer):
     def __init__(self, host: ServiceHost) -> None:
         self.calls, self._wall_ms = host.calls, host.wall_ms
         self._table = host.tables.table(SESSIONS.name)
-        sessions = WriteCoalescer(
-            self._table, lambda values: merge_sessions(map(from_value, values)), as_value
-        )
+        sessions = WriteCoalescer(self._table, read_session, encode_login)
         generations = WriteCoalescer[int](
             host.tables.table(GENERATIONS.name), lambda values: max(values, default=0), int
         )
-        self._sessions = WriteThroughCache(sessions, Session.merge)
+        self._sessions = WriteThroughCache(sessions, LoginRecord.merge)
         self._generations = WriteThroughCache[int](generations, max)
         self._keys = host.tables.strong(KEYS.name)
 
@@ -73,7 +61,7 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
             generation = await self._generations.read(request.user_id, deadline.left_ms())
             item_key = store_key(derive_session_id(key, salt))
             stored = session._replace(generation=generation)
-            write = self._table.put(item_key, as_value(stored), timeout_ms=deadline.left_ms())
+            write = self._table.put(item_key, encode_login(stored), timeout_ms=deadline.left_ms())
             await self._sessions.put(item_key, stored, write)
             return salt
 
@@ -98,7 +86,7 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     ) -> session_pb2.Session:
         deadline = Deadline(timeout_ms)
         session = await self._read(request.session_id, deadline, request.allow_cached)
-        if request.allow_cached and session.state(self._wall_ms()) is SessionState.EXPIRED:
+        if request.allow_cached and self._find_state(session) == SESSION_STATE_EXPIRED:
             session = await self._read(request.session_id, deadline)  # it may have been touched
         return self._to_proto(request.session_id, session)
 
@@ -122,7 +110,7 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
     ) -> session_pb2.Session:
         deadline = Deadline(timeout_ms)
         try:
-            return await self._update(request.session_id, revoke_session, timeout_ms * 0.75)
+            return await self._update(request.session_id, LoginRecord.revoke, timeout_ms * 0.75)
         except Unavailable as error:
             await self._revoke_on_one_replica(store_key(request.session_id), deadline, error)
             raise Indeterminate("the revocation has not reached a quorum yet") from error
@@ -156,9 +144,9 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
         """Repair spreads this write even if the caller never retries. Raises Unavailable."""
         try:
             item = await self._table.get(key, r=1, timeout_ms=deadline.left_ms())
-            session = merge_sessions(map(from_value, item.values))
+            session = read_session(item.values)
             if not session.revoked:
-                value, left_ms = as_value(revoke_session(session)), deadline.left_ms()
+                value, left_ms = encode_login(session.revoke()), deadline.left_ms()
                 await self._table.put(key, value, item.context, w=1, timeout_ms=left_ms)
         except OutcomeUnknown:
             raise
@@ -167,27 +155,32 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
 
     async def _read(
         self, session_id: str, deadline: Deadline, allow_cached: bool = False
-    ) -> Session:
+    ) -> LoginRecord:
         key, left_ms = store_key(session_id), deadline.left_ms()
         reading = self._sessions.read(key, left_ms, allow_cached)
         if not allow_cached and (known := self._sessions.peek(key)):  # its user never changes
             both = await await_both(reading, self._generations.read(known.user_id, left_ms))
-            return apply_generation(*both)
+            return LoginRecord.apply_generation(*both)
         session = await reading
         generation = await self._generations.read(session.user_id, deadline.left_ms(), allow_cached)
-        return apply_generation(session, generation)
+        return session.apply_generation(generation)
 
     async def _update(
-        self, session_id: str, change: Callable[[Session], Session], timeout_ms: float
+        self, session_id: str, change: Callable[[LoginRecord], LoginRecord], timeout_ms: float
     ) -> session_pb2.Session:
         session = await self._sessions.apply_change(store_key(session_id), change, timeout_ms)
         return self._to_proto(session_id, session)
 
-    def _to_proto(self, session_id: str, session: Session) -> session_pb2.Session:
+    def _find_state(self, session: LoginRecord) -> session_pb2.SessionState.ValueType:
+        if session.is_active(self._wall_ms()):
+            return session_pb2.SESSION_STATE_ACTIVE
+        return session_pb2.SESSION_STATE_REVOKED if session.revoked else SESSION_STATE_EXPIRED
+
+    def _to_proto(self, session_id: str, session: LoginRecord) -> session_pb2.Session:
         return session_pb2.Session(
             session_id=session_id,
             user_id=session.user_id,
-            state=_STATES[session.state(self._wall_ms())],
+            state=self._find_state(session),
             created_ms=session.created_ms,
             expires_ms=session.expires_ms,
         )

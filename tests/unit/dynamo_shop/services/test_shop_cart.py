@@ -2,23 +2,25 @@
 
 import pytest
 
-from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
-from dynamo_shop.domain.ids import ID_CHARS_MAX
-from dynamo_shop.services.cart.logic import (
+from dynamo_client.commerce.cart_state import (
     EDITS_MAX,
     EMPTY,
     LINES_MAX,
     QUANTITY_MAX,
     TOMBSTONE_TTL_MS,
     TOMBSTONES_MAX,
-    Cart,
+    CartState,
     LineEdit,
+    lines,
+    merge_parts,
+)
+from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
+from dynamo_shop.domain.ids import ID_CHARS_MAX
+from dynamo_shop.services.cart.logic import (
     add_item,
     clear_observed,
     context_of,
-    lines,
     merge_guest_cart,
-    merge_parts,
     remove_line,
     set_quantity,
 )
@@ -100,14 +102,14 @@ def test_line_quantity_limit() -> None:
 
 
 def test_cart_line_limit() -> None:
-    full = Cart({f"r{i}": edit(f"p{i}") for i in range(LINES_MAX)}, {})
+    full = CartState({f"r{i}": edit(f"p{i}") for i in range(LINES_MAX)}, {})
     with pytest.raises(LimitExceeded, match="500 products"):
         add_item(full, "one-more", 1, "r", NOW_MS)
     assert len(lines(add_item(full, "p0", 1, "r", NOW_MS))) == LINES_MAX
 
 
 def test_cart_edit_limit() -> None:
-    full = Cart({f"r{i}": edit() for i in range(EDITS_MAX)}, {})
+    full = CartState({f"r{i}": edit() for i in range(EDITS_MAX)}, {})
     with pytest.raises(LimitExceeded, match="1,000 additions"):
         add_item(full, "apple", 1, "r", NOW_MS)
     combined = set_quantity(full, "apple", 1_001, "r", NOW_MS)
@@ -117,7 +119,7 @@ def test_cart_edit_limit() -> None:
 
 def test_cart_tombstone_limit() -> None:
     removed = {f"r{i}": NOW_MS for i in range(TOMBSTONES_MAX)}
-    full = Cart({}, removed)
+    full = CartState({}, removed)
     with pytest.raises(LimitExceeded, match="2,000 times"):
         remove_line(full, "apple", "r", NOW_MS)
     later = remove_line(full, "apple", "r", NOW_MS + TOMBSTONE_TTL_MS + 1)
@@ -126,7 +128,7 @@ def test_cart_tombstone_limit() -> None:
 
 def test_clear_succeeds_at_the_tombstone_limit() -> None:
     removed = {f"r{i}": NOW_MS - i for i in range(TOMBSTONES_MAX)}
-    full = Cart({"a": edit()}, removed)
+    full = CartState({"a": edit()}, removed)
     empty = clear_observed(full, context_of(full), "bought", NOW_MS + 1)
     assert not lines(empty)
     assert len(empty.removed) == TOMBSTONES_MAX
@@ -136,7 +138,7 @@ def test_clear_succeeds_at_the_tombstone_limit() -> None:
 
 def test_cart_merged_beyond_its_limits_can_shrink() -> None:
     over = {f"r{i}": edit(f"p{i % (LINES_MAX + 9)}") for i in range(EDITS_MAX + 50)}
-    cart = Cart({**over, "s": edit("p0", QUANTITY_MAX)}, {f"o{i}": NOW_MS for i in range(9)})
+    cart = CartState({**over, "s": edit("p0", QUANTITY_MAX)}, {f"o{i}": NOW_MS for i in range(9)})
     with pytest.raises(LimitExceeded, match="additions"):
         add_item(cart, "p1", 1, "r", NOW_MS)
     fewer = set_quantity(cart, "p0", 1, "r", NOW_MS)
@@ -187,7 +189,7 @@ def test_context_is_independent_of_merge_order() -> None:
 
 
 def test_tombstone_limit_does_not_block_additions() -> None:
-    cart = Cart({}, {f"r{i}": NOW_MS for i in range(TOMBSTONES_MAX + 5)})
+    cart = CartState({}, {f"r{i}": NOW_MS for i in range(TOMBSTONES_MAX + 5)})
     assert lines(add_item(cart, "apple", 1, "r", NOW_MS)) == [("apple", 1)]
 
 

@@ -8,25 +8,22 @@ from shop.store import Fault, MemoryStore
 
 from dynamo.crdt.entries import Entry, Removal
 from dynamo_client import MSGPACK, OutcomeUnknown
+from dynamo_client.commerce import cart_document
+from dynamo_client.commerce.cart_document import ENTRIES_MAX, PARTS_MAX, SEPARATE_LINES_MAX
+from dynamo_client.commerce.cart_state import (
+    EDITS_MAX,
+    TOMBSTONE_TTL_MS,
+    TOMBSTONES_MAX,
+    CartState,
+    LineEdit,
+    merge_parts,
+)
 from dynamo_protos.shop import cart_pb2, common_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.cart import documents
-from dynamo_shop.services.cart.documents import (
-    ENTRIES_MAX,
-    PARTS_MAX,
-    SEPARATE_LINES_MAX,
-    decode_parts,
-)
-from dynamo_shop.services.cart.logic import (
-    EDITS_MAX,
-    TOMBSTONE_TTL_MS,
-    TOMBSTONES_MAX,
-    Cart,
-    LineEdit,
-    merge_parts,
-)
+from dynamo_shop.services.cart.documents import decode_parts
 from dynamo_shop.services.cart.servicer import CartService
 
 Lines = dict[str, int]
@@ -343,8 +340,10 @@ def test_the_fullest_cart_fits_one_change_of_the_store() -> None:
         f"{id}{i:06}": LineEdit(f"{id}{i % 500:06}", 10_000, False, 1 << 41)
         for i in range(EDITS_MAX)
     }
-    cart = Cart(edits, {f"{id}{i:06}": 1 << 41 for i in range(10_000, 10_000 + TOMBSTONES_MAX)})
-    parts = [part for _, part in documents.encode_lines(cart)], sorted(cart.removed.items())
+    cart = CartState(
+        edits, {f"{id}{i:06}": 1 << 41 for i in range(10_000, 10_000 + TOMBSTONES_MAX)}
+    )
+    parts = [part for _, part in cart_document.encode_lines(cart)], sorted(cart.removed.items())
     assert ENTRIES_MAX / (EDITS_MAX + TOMBSTONES_MAX) * len(MSGPACK.encode(parts)) < 1 << 20
 
 
@@ -365,9 +364,9 @@ def test_malformed_cart_is_unreadable(document: Any) -> None:
 
 def test_a_cart_reads_back_from_its_parts() -> None:
     edits = {f"r{i}": LineEdit(f"p{i}", i + 1, i % 2 == 0, i) for i in range(SEPARATE_LINES_MAX)}
-    cart = Cart(edits, {"s": 7})
+    cart = CartState(edits, {"s": 7})
     for more in ({}, {"t": LineEdit("one-more", 1, False, 0)}):
         whole = cart._replace(edits=edits | more)
-        lines = {name: {part} for name, part in documents.encode_lines(whole)}
+        lines = {name: {part} for name, part in cart_document.encode_lines(whole)}
         assert len(lines) == (1 if more else SEPARATE_LINES_MAX)
         assert merge_parts(decode_parts({"lines": lines, "removed": {(("s", 7),)}})) == whole

@@ -1,19 +1,16 @@
-"""Session expiry, revocation and encoding."""
+"""LoginRecord expiry, revocation and encoding."""
 
 import pytest
 
 from dynamo_client import MSGPACK
+from dynamo_client.commerce.login_records import LoginRecord, encode_login
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, UnreadableValue
 from dynamo_shop.services.session.logic import (
     TTL_MS_DEFAULT,
     TTL_MS_MAX,
     TTL_MS_MIN,
-    SessionState,
-    as_value,
     create_session,
-    from_value,
-    merge_sessions,
-    revoke_session,
+    read_session,
     store_key,
     touch_session,
 )
@@ -24,8 +21,8 @@ SESSION = create_session("alice", HOUR_MS, NOW_MS)
 
 
 def test_session_expires_after_its_ttl() -> None:
-    assert SESSION.state(NOW_MS + HOUR_MS - 1) is SessionState.ACTIVE
-    assert SESSION.state(NOW_MS + HOUR_MS) is SessionState.EXPIRED
+    assert SESSION.is_active(NOW_MS + HOUR_MS - 1)
+    assert not SESSION.is_active(NOW_MS + HOUR_MS)
     assert create_session("alice", 0, NOW_MS).expires_ms == NOW_MS + TTL_MS_DEFAULT
 
 
@@ -39,18 +36,18 @@ def test_an_ended_session_cannot_be_touched() -> None:
     with pytest.raises(FailedPrecondition, match="expired"):
         touch_session(SESSION, NOW_MS + HOUR_MS)
     with pytest.raises(FailedPrecondition, match="revoked"):
-        touch_session(revoke_session(SESSION), NOW_MS)
+        touch_session(LoginRecord.revoke(SESSION), NOW_MS)
 
 
 def test_revocation_wins_over_a_concurrent_touch() -> None:
-    both = merge_sessions([touch_session(SESSION, NOW_MS + 5), revoke_session(SESSION)])
-    assert both.state(NOW_MS + 6) is SessionState.REVOKED
+    both = touch_session(SESSION, NOW_MS + 5).merge(SESSION.revoke())
+    assert both.revoked
     assert both.expires_ms == NOW_MS + 5 + HOUR_MS
 
 
 def test_no_siblings_means_not_found() -> None:
     with pytest.raises(NotFound):
-        merge_sessions([])
+        read_session([])
 
 
 @pytest.mark.parametrize("ttl_ms", [1, TTL_MS_MIN - 1, TTL_MS_MAX + 1])
@@ -74,8 +71,8 @@ def test_malformed_id_is_rejected_without_echo(session_id: str) -> None:
 
 
 def test_a_stored_session_reads_back() -> None:
-    session = revoke_session(touch_session(SESSION, NOW_MS + 1))
-    assert from_value(MSGPACK.decode(MSGPACK.encode(as_value(session)))) == session
+    session = LoginRecord.revoke(touch_session(SESSION, NOW_MS + 1))
+    assert read_session([MSGPACK.decode(MSGPACK.encode(encode_login(session)))]) == session
 
 
 @pytest.mark.parametrize(
@@ -83,4 +80,4 @@ def test_a_stored_session_reads_back() -> None:
 )
 def test_malformed_session_is_unreadable(value: object) -> None:
     with pytest.raises(UnreadableValue):
-        from_value(value)
+        read_session([value])

@@ -10,12 +10,13 @@ from shop.gateway import ADDRESS, CARD, Web, running_gateway
 from shop.store import Fault
 
 from dynamo_client import Code, Failure, QuorumNotReached
+from dynamo_client.commerce.cart_state import EMPTY
 from dynamo_protos import hipstershop_pb2 as demo
 from dynamo_protos import hipstershop_pb2_grpc as demo_grpc
 from dynamo_protos.shop.cart_pb2 import CART_DISPLAY_PART
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.runtime.peers import call_peer
-from dynamo_shop.services.cart.logic import EMPTY, add_item
+from dynamo_shop.services.cart.logic import add_item
 from dynamo_shop.services.cart.shown import has_unshown_lines, record_view
 
 

@@ -1,0 +1,108 @@
+"""What a customer was shown of a cart, and the changes that are made from that view.
+
+Invariant: a change takes units only from the edits of its view, and from those that the same view
+has added. A quantity is therefore never assigned: a higher one adds the difference, and a lower one
+reduces or removes the edits that were shown.
+"""
+
+import os
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from dynamo.errors import InvalidRequest
+from dynamo_client.commerce.cart_state import (
+    EDITS_MAX,
+    QUANTITY_MAX,
+    TOMBSTONE_TTL_MS,
+    CartState,
+    LineEdit,
+    hash_id,
+    lines,
+    select_effective,
+)
+
+type Edits = Mapping[str, LineEdit]
+type _Text = Annotated[str, Meta(max_length=255)]
+type _Edit = tuple[_Text, Annotated[int, Meta(ge=1, le=QUANTITY_MAX)], bool, int]
+type _View = tuple[str, _Text, Annotated[dict[_Text, _Edit], Meta(max_length=3 * EDITS_MAX)]]
+
+
+@dataclass(frozen=True)
+class Cart:
+    """A cart as it was read. Pass it, or its `view`, as `seen=` to change what it shows."""
+
+    id: str
+    lines: dict[str, int]
+    """The quantity of each product, in the order of the products' ids."""
+    partial: bool
+    """Whether fewer than R owners answered, so that the cart may be incomplete or out of date."""
+    _edits: Edits = field(repr=False, compare=False)
+    _nonce: str = field(repr=False, compare=False)
+    """Names the additions that are made from this view, so that a repeated form adds once."""
+
+    @property
+    def view(self) -> str:
+        """The cart as URL-safe text, for a hidden field of the page that shows it."""
+        packed = msgspec.msgpack.encode((self.id, self._nonce, self._edits))
+        return urlsafe_b64encode(packed).decode()
+
+
+def show_cart(id: str, state: CartState, *, is_partial: bool) -> Cart:
+    return Cart(id, dict(lines(state)), is_partial, state.edits, os.urandom(8).hex())
+
+
+def parse_seen(id: str, seen: object) -> Cart:
+    """Return the cart that a `seen` argument stands for. Raises InvalidRequest."""
+    if isinstance(seen, str):
+        try:
+            shown, nonce, fields = msgspec.msgpack.decode(urlsafe_b64decode(seen), type=_View)
+        except ValueError, msgspec.MsgspecError:
+            raise InvalidRequest("seen is not the `view` of a cart; read the cart again") from None
+        edits = {name: LineEdit(*edit) for name, edit in fields.items()}
+        seen = Cart(shown, dict(lines(CartState(edits, {}))), False, edits, nonce)
+    if not isinstance(seen, Cart):
+        raise InvalidRequest(f"seen must be a Cart or its `view`, not {type(seen).__name__}")
+    if seen.id != id:
+        raise InvalidRequest("seen shows another cart; read this one first")
+    return seen
+
+
+def build_quantity_change(
+    state: CartState, seen: Cart, product: str, quantity: int, now_ms: int
+) -> CartState:
+    """Return the delta that changes the quantity that `seen` shows to this one.
+
+    It includes what the state already has of it, which may be on only one replica.
+    """
+    shown = {id: edit for id, edit in seen._edits.items() if edit.product_id == product}
+    prefix = hash_id(seen._nonce, product)
+    added = {id: edit for id, edit in state.edits.items() if id.startswith(prefix)}
+    extra = max(quantity - seen.lines.get(product, 0), 0)
+    kept = _keep_oldest(select_effective(CartState(shown, {})), quantity)
+    kept_extra = _keep_oldest(added, extra)
+    if missing := extra - sum(edit.quantity for edit in kept_extra.values()):
+        number = sum(id.startswith(prefix) for id in (*state.edits, *state.removed))
+        kept_extra[f"{prefix}/{number}"] = LineEdit(product, missing, False, now_ms)
+    # An old edit that the state lacks may have been removed before its oldest tombstone.
+    reduced = {
+        id: edit
+        for id, edit in kept.items()
+        if edit != shown[id] and (id in state.edits or edit.stamp_ms > now_ms - TOMBSTONE_TTL_MS)
+    }
+    removed = {*shown, *added}.difference(kept, kept_extra)
+    return CartState(reduced | kept_extra, dict.fromkeys(removed, now_ms))
+
+
+def _keep_oldest(edits: Edits, units: int) -> dict[str, LineEdit]:
+    """Return the oldest edits, cut down to at most so many units in all."""
+    kept = {}
+    for id in sorted(edits, key=lambda id: (edits[id].stamp_ms, id)):
+        if units > 0:
+            kept[id] = edits[id]._replace(quantity=min(edits[id].quantity, units))
+        units -= edits[id].quantity
+    return kept
