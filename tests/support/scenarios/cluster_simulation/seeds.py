@@ -34,6 +34,7 @@ from dynamo.testing.runner.swarm import (
 from scenarios.availability_simulation import outages
 from scenarios.availability_simulation import scenario as availability
 from scenarios.cluster_simulation.exercised import observe_nodes
+from scenarios.commerce_simulation.scenario import CommerceScenario, draw_commerce_shape
 from scenarios.operator_simulation.scenario import OperatorScenario, draw_shape
 from scenarios.request_simulation.scenario import Plan, RequestScenario, draw_plan
 from scenarios.rewind_simulation import SHAPE, RewindScenario, draw_rewind_plan
@@ -57,6 +58,7 @@ class Family(StrEnum):
     OPERATORS = "operators"
     AVAILABILITY = "availability"
     SPLITS = "splits"
+    COMMERCE = "commerce"
 
 
 ROTATION = (Family.PLAIN, Family.REQUESTS, Family.STRONG, Family.REQUESTS, Family.PLAIN)
@@ -70,6 +72,8 @@ REPLACED = {
     14: Family.REWINDS,
 }
 """The scenarios that take the place of those of ROTATION, by `seed % PERIOD`."""
+COMMERCE_SEED = 26
+"""By `seed % (2 * PERIOD)`. It takes every other seed of SPLITS."""
 
 
 class Setup(NamedTuple):
@@ -89,6 +93,8 @@ class Setup(NamedTuple):
         elif self.family is Family.REWINDS:
             witnesses, ways = draw_rewind_plan(self.seed)
             text = f"{', '.join(each.name for each in witnesses)}; {', then '.join(ways)}"
+        elif self.family is Family.COMMERCE:
+            text = f"{cluster.nodes} nodes"
         elif self.family is Family.OPERATORS:
             text = f"{cluster.nodes} nodes; {', '.join(table.name for table in cluster.tables)}"
         elif self.family is Family.SPLITS:
@@ -124,6 +130,8 @@ class Result(NamedTuple):
 def choose_family(seed: int, regions: bool = False) -> Family:
     if regions:
         return Family.PLAIN
+    if seed % (2 * PERIOD) == COMMERCE_SEED:
+        return Family.COMMERCE
     return REPLACED.get(seed % PERIOD, ROTATION[seed % len(ROTATION)])
 
 
@@ -137,6 +145,8 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         return Setup(seed, family, Plan(SHAPE))
     if family is Family.OPERATORS:
         return Setup(seed, family, Plan(draw_shape(seed)))
+    if family is Family.COMMERCE:
+        return Setup(seed, family, Plan(draw_commerce_shape(seed)))
     if family is Family.SPLITS:
         return Setup(seed, family, Plan(draw_split_plan(seed).cluster))
     if family is Family.AVAILABILITY:
@@ -203,6 +213,8 @@ def _run_requests(
         scenario = RewindScenario(setup.seed, draw_rewind_plan(setup.seed), trace)
     elif setup.family is Family.OPERATORS:
         scenario = OperatorScenario(setup.seed, trace)
+    elif setup.family is Family.COMMERCE:
+        scenario = CommerceScenario(setup.seed, trace)
     elif setup.family is Family.SPLITS:
         scenario = SplitScenario(setup.seed, trace)
     elif setup.family is Family.AVAILABILITY and outages.is_outage_seed(setup.seed):
