@@ -82,7 +82,10 @@ def tune(
             help="Replication factors to model; with --seeds, also the table's.",
         ),
     ] = "3",
-    workload: Only = None,
+    workload: Annotated[
+        str | None,
+        typer.Option(help="cart, session or catalog; with a sweep, which of its workloads to use."),
+    ] = None,
     delays: Only = None,
     table: Annotated[str, typer.Option(help="The table to tune.")] = "cart",
     as_json: Json = False,
@@ -131,7 +134,7 @@ def tune(
     )
     from dynamo_bench.tuning.choices import choices_from_model
     from dynamo_bench.tuning.entries import read_entry
-    from dynamo_bench.tuning.live.demand import Demand, read_demand
+    from dynamo_bench.tuning.live.demand import Demand, build_shop_demand, read_demand
     from dynamo_bench.tuning.live.recommendation import Question, show
     from dynamo_bench.tuning.regions.commands import recommend_design
     from dynamo_bench.tuning.requirements import (
@@ -141,6 +144,7 @@ def tune(
         parse_tolerance,
     )
     from dynamo_bench.tuning.tails import count_scarce, explain_scarce
+    from dynamo_bench.tuning.workloads.shopping import SERVICES
 
     if (sweep or fit or rtt) and not is_given(context, "seeds"):
         seeds = None  # the command line overrides the environment
@@ -149,7 +153,7 @@ def tune(
     if sweep:
         warn_unused(context, ("n",), "the sweep sets N")
     else:
-        warn_unused(context, ("workload", "delays"), "it selects among the results of a sweep")
+        warn_unused(context, ("delays",), "it selects among the results of a sweep")
     if not trial:
         refuse_options(context, ("rate", "seconds"), "applies to a trial; add --trial")
     sources = sum(each is not None for each in (sweep, fit, seeds))
@@ -170,16 +174,21 @@ def tune(
     if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
     by_age = requirements.stale is not None and requirements.stale.after_ms is None
-    demand = (
-        read_demand(trace, needs_times=by_age, needs_profile=bool(seeds)) if trace else Demand()
-    )
+    demand = Demand()
+    if trace:
+        demand = read_demand(trace, needs_times=by_age, needs_profile=bool(seeds))
+    if workload and not sweep:
+        if trace or workload not in SERVICES:
+            problem = f"use one of {', '.join(SERVICES)}, without --trace"
+            raise typer.BadParameter(problem, param_hint="--workload")
+        demand = build_shop_demand(workload)
     traffic = demand.traffic
     if seeds:
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
         question = Question(table, requirements, demand, counts, users, strong)
         trial_s = seconds if is_given(context, "seconds") else demand.options.get("duration")
-        asking = _ask_cluster(seeds, question, bool(trace), trial, trial_s, rate)
+        asking = _ask_cluster(seeds, question, bool(trace or workload), trial, trial_s, rate)
         advice = run_interruptibly(asking)
         show(advice, table, report, as_json=as_json)
         raise typer.Exit(0 if advice.proposed else 1)
@@ -239,7 +248,7 @@ def tune(
 async def _ask_cluster(
     seeds: str,
     question: "Question",
-    has_trace: bool,
+    has_demand: bool,
     has_trial: bool,
     trial_s: float | None,
     rate: float | None,
@@ -249,7 +258,7 @@ async def _ask_cluster(
     from dynamo_bench.tuning.live.sizing import TrialPlan
 
     async with connect(seeds, timeout_ms=TIMEOUT_MS) as db:
-        demand = question.demand if has_trace else await learn_demand(db, question.table)
+        demand = question.demand if has_demand else await learn_demand(db, question.table)
         is_fixed = rate is not None or "rate" in demand.options
         rate = rate or demand.choose_trial_rate()
         plan = (

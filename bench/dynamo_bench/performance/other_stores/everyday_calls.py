@@ -10,33 +10,20 @@ from contextlib import AbstractContextManager
 from functools import partial
 from importlib.util import find_spec
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgpack
 
 from dynamo_bench.performance.other_stores.adapter import TIMEOUT_S, import_client
-from dynamo_bench.performance.other_stores.redis import REPLICAS, NotReplicated
+from dynamo_bench.performance.other_stores.commerce_calls import PAGE, CommerceCalls
+from dynamo_bench.performance.other_stores.pairs import Pair, write_replicated
 from dynamo_client import Tls
 from dynamo_client.sync import Client, DynamoError, Item, Write
 
 VALUE = os.urandom(1024)
-PAGE, ORDERS, CART_SIZES, TTL_S = 24, 20, (20, 200), 1800
+ORDERS = 20
 OWN_KEYS, OWN_CARTS = 100, 6
 """Per process."""
-
-
-class Pair(NamedTuple):
-    ours: Callable[[], object]
-    redis: Callable[[], object]
-
-
-def write_replicated(redis: Any, *command: object) -> Any:
-    """Return the result of a command once a replica has it."""
-    pipeline = redis.pipeline(transaction=False).execute_command(*command)
-    result, replicas = pipeline.wait(REPLICAS, round(TIMEOUT_S * 1000)).execute()
-    if replicas < REPLICAS:
-        raise NotReplicated(str(command[1]))
-    return result
 
 
 def open_django_caches(seeds: str, redis_address: str | None) -> list[Any]:
@@ -54,13 +41,13 @@ def open_django_caches(seeds: str, redis_address: str | None) -> list[Any]:
 
 
 class EverydayCalls:
-    """One process's calls. It has its own sessions, carts and locks; all share the counters."""
+    """One process's calls. It has its own items and locks; all share the counters."""
 
     def __init__(self, db: Client, redis: Any, caches: list[Any], process: int) -> None:
         self._redis, self._write, self._caches = redis, partial(write_replicated, redis), caches
-        self._sessions, self._catalog = db.table("session"), db.table("catalog")
+        self._catalog = db.table("catalog")
         self._documents, self._ledger = db.table("document"), db.strong("ledger")
-        self._carts = db.table("cart", merge=_merge_carts)
+        self._commerce = CommerceCalls(db, redis, process)
         self._keys = [f"k{process}-{number}" for number in range(OWN_KEYS)]
         self._customers = [f"c{process}-{number}" for number in range(OWN_CARTS)]
         self._rng = Random(process)
@@ -68,7 +55,6 @@ class EverydayCalls:
     def fill(self) -> None:
         values = dict.fromkeys(self._keys, VALUE)
         for key in values:
-            self._sessions.put(key, VALUE, ttl=f"{TTL_S}s")
             self._catalog.put(key, VALUE)
             if self._redis:
                 self._redis.set(key, msgpack.packb(VALUE))
@@ -80,35 +66,21 @@ class EverydayCalls:
             self._catalog.batch_put(orders)
             if self._redis:
                 self._redis.rpush(customer, *[msgpack.packb(VALUE[:200])] * ORDERS)
-            for size in CART_SIZES:
-                self._fill_cart(f"{customer}-{size}", [f"sku{line}" for line in range(size)])
+        self._commerce.fill()
 
     def build_pairs(self) -> dict[str, Pair]:
-        pairs = self._build_plain_pairs() | self._build_strong_pairs()
-        for size in CART_SIZES:
-            pairs |= self._build_cart_pairs(size)
+        pairs = (
+            self._commerce.build_pairs() | self._build_plain_pairs() | self._build_strong_pairs()
+        )
         pairs["one CRDT counter"] = Pair(
             lambda: self._documents.counter("likes").add(), lambda: self._write("INCR", "likes")
         )
         return pairs | (self._build_django_pairs() if self._caches else {})
 
-    def _fill_cart(self, key: str, skus: list[str]) -> None:
-        self._carts.put(key, dict.fromkeys(skus, 1))
-        for start in range(0, len(skus), 50):
-            with self._documents.map(key).atomic() as change:
-                for sku in skus[start : start + 50]:
-                    change.counter(sku).add()
-        if self._redis:
-            self._redis.hset(key, mapping=dict.fromkeys(skus, 1))
-
     def _build_plain_pairs(self) -> dict[str, Pair]:
-        redis, sessions, catalog = self._redis, self._sessions, self._catalog
-        customer, ttl = partial(self._rng.choice, self._customers), f"{TTL_S}s"
+        redis, catalog = self._redis, self._catalog
+        customer = partial(self._rng.choice, self._customers)
         return {
-            "get and touch a session": Pair(
-                lambda: sessions.get_and_touch(self._draw_key(), ttl=ttl).value,
-                lambda: msgpack.unpackb(self._write("GETEX", self._draw_key(), "EX", TTL_S)),
-            ),
             f"batch_get of {PAGE}": Pair(
                 lambda: [_get_value(item) for item in catalog.batch_get(self._draw_page())],
                 lambda: [msgpack.unpackb(each) for each in redis.mget(self._draw_page())],
@@ -116,10 +88,6 @@ class EverydayCalls:
             f"query of {ORDERS}": Pair(
                 lambda: [item.value for item in catalog.query(customer())],
                 lambda: [msgpack.unpackb(each) for each in redis.lrange(customer(), 0, -1)],
-            ),
-            "update a sibling cart of 20": Pair(
-                lambda: self._carts.update(self._draw_cart(20), self._add_line),
-                lambda: self._write("HINCRBY", self._draw_cart(20), self._draw_sku(), 1),
             ),
         }
 
@@ -131,18 +99,6 @@ class EverydayCalls:
             "a free lock": Pair(
                 lambda: _hold(self._ledger.lock(f"l{self._draw_key()}", ttl="30s")),
                 lambda: _hold(self._redis.lock(f"l{self._draw_key()}", timeout=30)),
-            ),
-        }
-
-    def _build_cart_pairs(self, size: int) -> dict[str, Pair]:
-        documents, cart = self._documents, partial(self._draw_cart, size)
-        return {
-            f"read a CRDT cart of {size}": Pair(
-                lambda: documents.map(cart()).get(), lambda: self._redis.hgetall(cart())
-            ),
-            f"add to a CRDT cart of {size}": Pair(
-                lambda: documents.map(cart()).counter(self._draw_sku()).add(),
-                lambda: self._write("HINCRBY", cart(), self._draw_sku(), 1),
             ),
         }
 
@@ -161,25 +117,11 @@ class EverydayCalls:
             f"Django set_many and delete_many of {PAGE}": pair(set_and_delete),
         }
 
-    def _add_line(self, lines: Any) -> dict[str, int]:
-        sku = self._draw_sku()
-        return {**lines, sku: lines[sku] + 1}
-
     def _draw_key(self) -> str:
         return self._rng.choice(self._keys)
 
     def _draw_page(self) -> list[str]:
         return self._rng.sample(self._keys, PAGE)
-
-    def _draw_cart(self, size: int) -> str:
-        return f"{self._rng.choice(self._customers)}-{size}"
-
-    def _draw_sku(self) -> str:
-        return f"sku{self._rng.randrange(min(CART_SIZES))}"
-
-
-def _merge_carts(carts: list[dict[str, int]]) -> dict[str, int]:
-    return {sku: count for cart in carts for sku, count in cart.items()}
 
 
 def _get_value(item: Item[Any] | DynamoError) -> object:

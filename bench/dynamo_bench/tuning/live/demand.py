@@ -3,13 +3,14 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
 from dynamo.operations.load.summary import Staleness, TableLoad
 from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.result import READING, WRITING
+from dynamo_bench.harness.workloads import Workload
 from dynamo_bench.harness.workloads.actions import Profile
 from dynamo_bench.harness.workloads.mixes import TRACE, YCSB_BYTES, build_mix_profile
 from dynamo_bench.tuning.traffic import TrafficSummary, summarize_traffic
@@ -77,11 +78,7 @@ def read_demand(file: Path, *, needs_times: bool, needs_profile: bool) -> Demand
     """Read a trace or a YCSB property file. Raises BadTrace, InputError or OSError."""
     source = f"From {file.name}"
     if not needs_times and (ycsb := read_ycsb(file)):
-        shares = ycsb.mix.shares
-        reads, writes = (
-            sum(shares.get(k, 0) for k in ks) for ks in ((*READING, "modify"), WRITING)
-        )
-        traffic = TrafficSummary(reads / (reads + writes))
+        traffic = _summarize_shares(ycsb.mix.shares)
         profile = build_mix_profile(ycsb.mix, min(ycsb.options.get("keys", KEYS), KEYS))
         return Demand(traffic, profile, ycsb.options.get("rate"), source, ycsb.options)
     traffic = summarize_traffic(read_trace(file, needs_times=needs_times))
@@ -89,6 +86,18 @@ def read_demand(file: Path, *, needs_times: bool, needs_profile: bool) -> Demand
     return (
         demand._replace(profile=build_profile(TRACE, KEYS, file=file)) if needs_profile else demand
     )
+
+
+def build_shop_demand(name: str) -> Demand:
+    """Return the traffic of a shop's carts, sessions or catalog, by the bundled invoices."""
+    profile = build_profile(cast("Workload", name), KEYS)
+    return Demand(_summarize_shares(profile.shares), profile, source=f"The workload {name}")
+
+
+def _summarize_shares(shares: Mapping[str, float]) -> TrafficSummary:
+    reads = sum(shares.get(kind, 0) for kind in (*READING, "modify"))
+    writes = sum(shares.get(kind, 0) for kind in WRITING)
+    return TrafficSummary(reads / (reads + writes))
 
 
 async def learn_demand(db: Database, table: str) -> Demand:
