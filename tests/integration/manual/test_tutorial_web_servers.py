@@ -50,7 +50,7 @@ import ctypes, fill
 libc = ctypes.PyDLL(None)  # Its calls keep the interpreter lock.
 libc.write(1, b"busy", 4)
 libc.getchar()
-assert fill.products.get("assam").stock == 0
+assert fill.stock.get("assam") == 0
 """
 
 
@@ -131,7 +131,7 @@ def test_uwsgi_forks_after_the_tables_are_created(
         write_application(tmp_path, STORE if is_embedded else repr(cluster.seeds))
         if line == ORDINARY:
             source = (tmp_path / "shop.py").read_text()
-            (setup,) = re.findall(r"(?s)db\.create_table.*exist_ok=True\)", source)
+            (setup,) = re.findall(r"(?s)db\.transactions\.create_table.*exist_ok=True\)", source)
             block = f"with db:\n{setup}".replace("\n", "\n    ")
             (tmp_path / "shop.py").write_text(source.replace(setup, block))
         with process_group(command, tmp_path) as server:
