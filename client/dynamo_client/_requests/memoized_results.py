@@ -34,7 +34,8 @@ async def read_results(table: ResultTable, key: "CallKey") -> list[Any] | None:
     generations = (await table._raw.get(key.group, sort_key=GENERATION)).values
     if not generations:
         return None
-    return (await table.get(key.locate_result(min(generations)))).values
+    results: list[Any] = (await table.get(key.locate_result(min(generations)))).values
+    return results
 
 
 async def reserve_key(table: ResultTable, key: "CallKey", ttl: Duration, *, is_new: bool) -> str:

@@ -14,8 +14,8 @@ from dynamo_bench.performance.other_stores.everyday_calls import (
     VALUE,
     EverydayCalls,
     open_django_caches,
-    write_replicated,
 )
+from dynamo_bench.performance.other_stores.pairs import write_replicated
 from dynamo_bench.performance.other_stores.servers.group import split_address
 from dynamo_client.sync import Client, ReadCache
 

@@ -91,7 +91,7 @@ def read_demand(file: Path, *, needs_times: bool, needs_profile: bool) -> Demand
 def build_shop_demand(name: str) -> Demand:
     """Return the traffic of a shop's carts, sessions or catalog, by the bundled invoices."""
     profile = build_profile(cast("Workload", name), KEYS)
-    return Demand(_summarize_shares(profile.shares), profile, source=f"The workload {name}")
+    return Demand(_summarize_shares(profile.mix), profile, source=f"The workload {name}")
 
 
 def _summarize_shares(shares: Mapping[str, float]) -> TrafficSummary:
