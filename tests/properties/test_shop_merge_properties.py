@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from shop.store import MemoryHandoff, MemoryStore
 
+from dynamo_client.commerce import cart_document
 from dynamo_client.commerce.cart_state import EMPTY, CartState, LineEdit, lines, merge_parts
 from dynamo_client.commerce.login_records import LoginRecord, encode_login
-from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import CartTable, build_draft
 from dynamo_shop.services.cart.logic import add_item, remove_line, set_quantity
 from dynamo_shop.services.session.logic import read_session, touch_session
@@ -40,6 +40,7 @@ SESSIONS = st.builds(
     st.integers(1, 9),
     st.integers(0, 99),
     st.booleans(),
+    fields=st.dictionaries(st.sampled_from("ab"), st.tuples(st.integers(0, 2), st.integers(0, 2))),
 )
 
 
@@ -215,7 +216,7 @@ def test_stored_carts_match_the_model_under_compaction(
     steps: list[tuple[str, int, str, int, int]], parts_max: int
 ) -> None:
     with asyncio.Runner() as runner, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(documents, "PARTS_MAX", parts_max)
+        patch.setattr(cart_document, "PARTS_MAX", parts_max)
         history = History(StoredSites(runner))
         for step in steps:
             history.step(*step)

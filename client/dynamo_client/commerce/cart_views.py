@@ -86,8 +86,8 @@ def build_quantity_change(
     kept = _keep_oldest(select_effective(CartState(shown, {})), quantity)
     kept_extra = _keep_oldest(added, extra)
     if missing := extra - sum(edit.quantity for edit in kept_extra.values()):
-        number = sum(id.startswith(prefix) for id in (*state.edits, *state.removed))
-        kept_extra[f"{prefix}/{number}"] = LineEdit(product, missing, False, now_ms)
+        # A repeat has the same id, so it cannot restore units that were removed or moved since.
+        kept_extra.setdefault(f"{prefix}/{extra}", LineEdit(product, missing, False, now_ms))
     # An old edit that the state lacks may have been removed before its oldest tombstone.
     reduced = {
         id: edit

@@ -87,6 +87,13 @@ def test_an_old_view_does_not_bring_a_removed_line_back(db, id, quantity) -> Non
     assert carts.get(id).lines == {}
 
 
+def test_a_repeated_increase_does_not_bring_its_units_back(db, id) -> None:
+    carts = db.carts()
+    old = carts.get(id)
+    carts.clear(id, seen=carts.set_quantity(id, "mug", 3, seen=old))
+    assert carts.set_quantity(id, "mug", 3, seen=old).lines == carts.get(id).lines == {}
+
+
 def test_a_merge_moves_lines_once_and_a_clear_keeps_later_ones(db, id) -> None:
     carts = db.carts()
     carts.add(id, "mug")

@@ -22,7 +22,6 @@ from dynamo_protos.shop import cart_pb2, common_pb2
 from dynamo_shop.domain.errors import InvalidArgument, UnreadableValue
 from dynamo_shop.runtime.calls import Calls
 from dynamo_shop.runtime.service import ServiceHost
-from dynamo_shop.services.cart import documents
 from dynamo_shop.services.cart.documents import decode_parts
 from dynamo_shop.services.cart.servicer import CartService
 
@@ -205,7 +204,7 @@ async def test_guest_merges_on_both_sides_count_once(sides: tuple[Side, Side]) -
 async def test_compaction_is_safe_with_concurrent_changes(
     sides: tuple[Side, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(documents, "PARTS_MAX", 1)
+    monkeypatch.setattr(cart_document, "PARTS_MAX", 1)
     here, there = sides
     await here.remove("mug", "b")
     await there.add("cup", 1, "c")
@@ -247,7 +246,7 @@ async def test_too_many_entries_trigger_compaction() -> None:
 async def test_next_change_retries_a_failed_compaction(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(documents, "PARTS_MAX", 0)
+    monkeypatch.setattr(cart_document, "PARTS_MAX", 0)
     side = Side()
     await side.add("mug", 1, "a")
     side.faults = [None, Fault.LOST]
@@ -314,7 +313,7 @@ async def test_compaction_drops_expired_tombstones(
     await side.remove("mug", "b")
     side.now_ms += TOMBSTONE_TTL_MS
     assert await side.add("mug", 2, "a") == {}
-    monkeypatch.setattr(documents, "PARTS_MAX", 0)
+    monkeypatch.setattr(cart_document, "PARTS_MAX", 0)
     side.now_ms += 1
     assert await side.add("cup", 1, "c") == {"cup": 1}
     (cart,) = side.table.dump()[b"ann", b""]
