@@ -15,6 +15,7 @@ from dynamo.toolkit.inputs.errors import InputError
 TEXT_BYTES_MAX = 64 << 20
 """Of a file that is read as a whole."""
 
+_EXAMPLES = "cp1252, cp1250, utf-16, or utf-16-le without a byte order mark"
 _MARK = "\udcff"
 """Stands for undecodable bytes, because a decoder's own error does not say in which line it is."""
 codecs.register_error(__name__, lambda error: (_MARK, cast(UnicodeDecodeError, error).end))
@@ -43,15 +44,18 @@ def decode_lines(stream: IO[bytes], name: str, encoding: str | None, limit: int)
     except LookupError:
         raise InputError(name, None, f"unknown encoding {encoding!r}; try utf-8") from None
     number = 1
+    is_top = True
     try:
         for index, line in enumerate(iter(partial(text.readline, limit), "")):
-            if _MARK in line:
+            # UTF-16 without a byte order mark can be valid UTF-8. Only a later row may hold a NUL.
+            if _MARK in line or (is_top and "\0" in line):
                 raise UnicodeError
+            is_top = is_top and line.isspace()
             yield line if index else line.removeprefix("\ufeff")
             number += line.endswith(("\n", "\r"))
     except UnicodeError:
         problem = f"it is not {text.encoding.upper()} text; save the file as UTF-8"
-        option = ", or give its --encoding, such as cp1252, cp1250 or utf-16" if encoding else ""
+        option = f", or give its --encoding, such as {_EXAMPLES}" if encoding else ""
         raise InputError(name, number, problem + option) from None
     finally:
         if not stream.closed:

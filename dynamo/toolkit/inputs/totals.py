@@ -25,7 +25,9 @@ _STEM = re.compile("tota|sum|somme|gesamt|all|итого|[計计]")
 _LABEL = re.compile(rf"\W*(?:{_WORD})(?: général| general)?\W*", re.IGNORECASE)
 _LOOSE_LABEL = re.compile(rf"\W*(?:(?:{_WORD})[ :(].*|.+ totals?|all)\W*", re.IGNORECASE)
 """Also fits many names, such as `Total Recall`."""
-_NUMBER = re.compile(r"(?:[A-Z]{3})?\W*\d[\W\d]*(?:[Ee][-+]?\d+)? ?(?:[A-Za-z]{1,3}\.?)?")
+_BARE_NUMBER = re.compile(r"\W*\d[\W\d]*(?:[Ee][-+]?\d+)?")
+"""Below a unit, a number has none of its own, and `SKU1` or `12b` is an id."""
+_NUMBER = re.compile(rf"(?:[A-Z]{{3}})?{_BARE_NUMBER.pattern} ?(?:[A-Za-z]{{1,3}}\.?)?")
 """With any currency or unit."""
 _FILLER = re.compile(r"\W*|=.*|[A-Z]{3}")
 """A dash, a formula or a currency."""
@@ -83,7 +85,7 @@ def _find_unit(cells: list[Any], below: list[Any]) -> str:
     for index, (cell, under) in enumerate(zip(cells, below, strict=False)):
         text, under = (str(each).strip()[:_CELL_CHARS] for each in (cell, under))
         is_unit = text.strip("-") and (_UNIT.fullmatch(text) or _UNIT_NOTE.fullmatch(text))
-        if is_unit and _NUMBER.fullmatch(under):
+        if is_unit and _BARE_NUMBER.fullmatch(under):
             unit = text if index else ""
         elif not (_UNIT_NOTE.fullmatch(text) or (is_unit and not under)):
             return ""

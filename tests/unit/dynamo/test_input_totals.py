@@ -60,6 +60,8 @@ def test_the_user_decides(
         "id,name,year\n1,Alien,1979\n2,Total Recall,1990\n",
         "id\nroot\n1\ntotal\n",
         "id,price\nmug,free\npot,3\n",
+        "id,size\nmug,XL\nSKU1,42\n",
+        "id,size\nmug,XL\n12b,42\n",
         "id,parent\nadmin,\n1001,7\n",
         "id,width,height\nroot,-,-\n2,3,4\n",
         SALES + "Total,Energy,5,1\n",

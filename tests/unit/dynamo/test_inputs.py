@@ -64,6 +64,18 @@ def test_another_encoding_must_be_declared(
     assert read(data, encoding)[-1] == {"id": "2", "name": name}
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("text", ["id\n1\n", "\r\nid\r\n1\r\n", '{"id": "1"}\n'])
+def test_utf_16_without_a_byte_order_mark(text: str, encoding: str) -> None:
+    with pytest.raises(InputError, match=r"--encoding.*utf-16-le"):
+        read(text.encode(encoding), "utf-8")
+    assert read(text.encode(encoding), encoding) == [{"id": "1"}]
+
+
+def test_a_cell_may_hold_a_nul() -> None:
+    assert read(b"id\n\0a\n") == [{"id": "\0a"}]
+
+
 def test_concatenated_files_from_excel() -> None:
     parts = ["id,name\r\n007,Zoë\r\n", 'id,name\r\n8,"a, b"\r\n']
     assert read(b"".join(part.encode("utf-8-sig") for part in parts)) == PEOPLE
