@@ -6,6 +6,7 @@ limit for `inflate`, and by the size of the input for a file.
 
 import gzip
 import io
+import os
 import re
 import zlib
 from collections.abc import Callable, Iterator
@@ -39,21 +40,16 @@ class ExpandsTooFar(ValueError):
 
 def inflate(data: bytes, size_max: int, form: int = ZLIB) -> bytes:
     """Expand one ZLIB or GZIP stream. Raises ExpandsTooFar, or ValueError if it is damaged."""
-    decompressor, content = zlib.decompressobj(form), io.BytesIO()
+    decompressor = zlib.decompressobj(form)
     try:
-        # In steps, because one call would hold its result twice.
-        while piece := decompressor.decompress(data, min(size_max + 1, 16 << 20)):
-            if content.tell() + len(piece) > size_max:
-                raise ExpandsTooFar(f"it expands to more than {size_max:,} bytes")
-            content.write(piece)
-            if decompressor.eof:
-                break
-            data = decompressor.unconsumed_tail
+        content = decompressor.decompress(data, size_max + 1)
     except zlib.error as error:
         raise ValueError(str(error)) from None
+    if len(content) > size_max:
+        raise ExpandsTooFar(f"it expands to more than {size_max:,} bytes")
     if not decompressor.eof or decompressor.unused_data:
         raise ValueError("the compressed data has the wrong length")
-    return content.getvalue()
+    return content
 
 
 def is_compressed(head: bytes) -> bool:
@@ -61,62 +57,49 @@ def is_compressed(head: bytes) -> bool:
     return head.startswith((_GZIP_START, ZIP_START)) or bool(_ZSTD_START.match(head))
 
 
-class Expander:
-    """Decompresses one file within the limit. Reading its streams may raise InputError."""
+def is_workbook(head: bytes, file: IO[bytes], name: str) -> bool:
+    """Return whether a file is XLSX, which is a ZIP archive too. Raises InputError."""
+    if not head.startswith(ZIP_START):
+        return False
+    with _translate_errors(name), _open_archive(file, name) as archive:
+        return "[Content_Types].xml" in archive.namelist()
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self.packed_bytes = 0
-        """How much of the compressed file has been read."""
 
-    def open_stream(self, head: bytes, file: IO[bytes]) -> IO[bytes]:
-        """Return the content of a gzip or Zstandard file, which starts with `head`."""
-        packed = join_pieces(self._count(file))
-        if head.startswith(_GZIP_START):
-            return join_pieces(self._limit(gzip.GzipFile(fileobj=packed, mode="rb")))
-        with _translate_errors(self._name):
-            from compression import zstd  # Python can be built without it
-
-        return join_pieces(self._limit(zstd.ZstdFile(packed)))
-
-    def open_member(self, archive: ZipFile, member: str) -> IO[bytes]:
-        """Return a member's content. Raises KeyError if there is none of that name."""
-        self.packed_bytes = archive.getinfo(member).compress_size
-        with _translate_errors(self._name):
-            return join_pieces(self._limit(archive.open(member)))
-
-    def _count(self, file: IO[bytes]) -> Iterator[bytes]:
-        for piece in read_pieces(file):
-            self.packed_bytes += len(piece)
+def expand(head: bytes, file: IO[bytes], name: str) -> Iterator[bytes]:
+    """Yield the content of a compressed file, which starts with `head`. Raises InputError."""
+    size = 0
+    with _translate_errors(name), _open_content(head, file, name) as content:
+        for piece in read_pieces(content):
+            size += len(piece)
+            packed = measure_file(file)
+            if size > (allowed := FREE_BYTES + EXPANSION_MAX * packed):
+                problem = f"its first {packed:,} bytes expand to over {allowed:,}"
+                raise InputError(name, None, f"{problem}; decompress the file first")
             yield piece
 
-    def _limit(self, content: Any) -> Iterator[bytes]:
-        size = 0
-        with _translate_errors(self._name), content:
-            for piece in read_pieces(content):
-                size += len(piece)
-                if size > (allowed := FREE_BYTES + EXPANSION_MAX * self.packed_bytes):
-                    problem = f"its first {self.packed_bytes:,} bytes expand to over {allowed:,}"
-                    raise InputError(self._name, None, f"{problem}; decompress the file first")
-                yield piece
+
+def measure_file(file: IO[bytes]) -> int:
+    """Return the size of a named file, or how much of a stream has been read."""
+    return os.path.getsize(file.name) if file.seekable() else file.tell()
 
 
-def open_archive(file: IO[bytes], name: str) -> ZipFile:
-    """Read the directory of a seekable ZIP archive. Raises InputError."""
-    with _translate_errors(name):
-        archive = ZipFile(cast(IO[bytes], _ShortReads(file, name)))
-        if sum(each.compress_size for each in archive.infolist()) > file.seek(0, io.SEEK_END):
-            raise ValueError("its files are larger than the archive")  # which would lift the limit
-        return archive
+def _open_content(head: bytes, file: IO[bytes], name: str) -> Any:
+    if head.startswith(_GZIP_START):
+        return gzip.open(file)
+    if not head.startswith(ZIP_START):
+        from compression import zstd  # Python can be built without it
 
-
-def find_only_file(archive: ZipFile, name: str) -> str:
-    """Return the one member that is neither a directory nor hidden. Raises InputError."""
-    files = [each.filename for each in archive.infolist() if not each.filename.endswith("/")]
+        return zstd.open(file)
+    archive = _open_archive(file, name)
+    files = [each for each in archive.namelist() if not each.endswith("/")]
     files = [each for each in files if not PurePosixPath(each).name.startswith(".")]
     if len(files) != 1:
         raise InputError(name, None, f"the archive has {len(files)} files; unpack it first")
-    return files[0]
+    return archive.open(files[0])
+
+
+def _open_archive(file: IO[bytes], name: str) -> ZipFile:
+    return ZipFile(cast(IO[bytes], _ShortReads(file, name)))
 
 
 @contextmanager
@@ -148,6 +131,10 @@ def join_pieces(pieces: Iterator[bytes]) -> IO[bytes]:
 class _PieceStream(io.RawIOBase):
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces, self._piece = pieces, io.BytesIO()
+        self._position = 0
+
+    def tell(self) -> int:
+        return self._position
 
     def readable(self) -> bool:
         return True
@@ -157,6 +144,7 @@ class _PieceStream(io.RawIOBase):
             if (piece := next(self._pieces, None)) is None:
                 return 0
             self._piece = io.BytesIO(piece)
+        self._position += size
         return size
 
 

@@ -20,6 +20,10 @@ class InputError(ValueError):
         return f"{where}: {self.problem}"
 
 
+class TooLarge(InputError):
+    """A record would not fit in memory."""
+
+
 class BadRecord(dict[str, Any]):
     """Stands for an unreadable record after which reading can continue. It has no fields."""
 

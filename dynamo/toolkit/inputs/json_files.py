@@ -10,7 +10,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
-from dynamo.toolkit.inputs.errors import BadRecord, InputError
+from dynamo.toolkit.inputs.errors import BadRecord, InputError, TooLarge
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, JsonMeter, is_dense_json
 from dynamo.toolkit.inputs.source import PIECE_CHARS, Source
 from dynamo.toolkit.inputs.text import read_text
@@ -19,12 +19,14 @@ DEPTH_MAX = 512
 """Deeper values would exhaust Python's stack when they are encoded or printed."""
 DOCUMENT_MEMORY_BYTES_MAX = 300 << 20
 """The estimated memory of one parsed document, such as the manifest of a backup of 2 TB."""
+BLOCK_CHARS = 4096
+"""The least text to read for a record that spans lines. Measuring each line would be slow."""
 _MANIFEST_VARIABLE = "DYNAMO_MANIFEST_MIB"
 MANIFEST_REMEDY = f"for the manifest of a very large backup, raise {_MANIFEST_VARIABLE}"
 
 _TOO_DEEP = f"nested too deeply; at most {DEPTH_MAX} levels are allowed"
 _FILLER = re.compile(r"(?:[\s\ufeff]+|(?:#|//)[^\r\n]*)*")
-SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*\[')
+SCAN_START = re.compile(r'\{\s*(?:"\w+"\s*:\s*\w+\s*,\s*){0,100}"Items"\s*:\s*(?=\[)')
 _LINE_END = re.compile(r"[\r\n]")
 _TOKEN_CHARS = 32
 
@@ -84,54 +86,43 @@ def read_objects(
 
 def scan_objects(scanner: Scanner) -> Iterator[tuple[int, dict[str, Any]]]:
     """Like `read_objects`, from the scanner's position."""
-    in_array = is_json_lines = False
+    is_json_lines = False
     while char := scanner.peek():
         line = scanner.line
-        if char in (",", "]" if in_array else "["):
-            in_array ^= char != ","
+        if char == ",":
             scanner.skip()
-            continue
-        try:
-            if char == "{":
-                yield from _read_record(scanner)
+        elif char == "[":
+            for _ in scanner.step_through("]"):
+                yield from _read_record(scanner, is_element=True)
+        else:
+            try:
+                yield from _read_record(scanner, is_element=False)
                 is_json_lines = scanner.line == line
-            else:
-                yield line, scanner.take_row(is_element=in_array)
-        except _Malformed as error:
-            if in_array or not (is_json_lines and scanner.marks_bad_records):
-                raise
-            yield line, BadRecord(error)
-            scanner.skip_line()
-    if in_array:
-        raise scanner.error("the array has no closing ]; the file may be truncated")
+            except _Malformed as error:
+                if not (is_json_lines and scanner.marks_bad_records):
+                    raise
+                yield line, BadRecord(error)
+                scanner.skip_line()
 
 
-def _read_record(scanner: Scanner) -> Iterator[tuple[int, dict[str, Any]]]:
+def _read_record(scanner: Scanner, *, is_element: bool) -> Iterator[tuple[int, dict[str, Any]]]:
     try:
-        record = scanner.line, scanner.take_object()
+        record = scanner.line, scanner.take_row(is_element)
     except TooLarge:
-        if not (head := scanner.take_match(SCAN_START)):
+        if not (head := scanner.match(SCAN_START)):
             raise
     else:
         yield record
         return
-    while (char := scanner.peek()) != "]":
-        if char == "{":
-            yield scanner.line, {"Items": [scanner.take_object()]}
-        elif char == ",":
-            scanner.skip()
-        else:
-            raise scanner.error(f"expected an item or ], found {scanner.excerpt()!r}")
-    scanner.put_back(head.replace("\n", " "))
+    scanner.skip(len(head))
+    for _ in scanner.step_through("]"):
+        yield scanner.line, {"Items": [scanner.take_object()]}
+    scanner.put_back(head.replace("\n", " ") + "[]")
     yield scanner.line, scanner.take_object()
 
 
 class _Malformed(InputError):
     """The text is not the expected JSON."""
-
-
-class TooLarge(InputError):
-    """A record would not fit in memory."""
 
 
 class Scanner:
@@ -155,44 +146,52 @@ class Scanner:
     def peek(self) -> str:
         """Return the next significant character, or "" at the end."""
         while True:
-            start = self._position
-            if filler := _FILLER.match(self._text, start):
-                self._advance(filler.end())
-            self._gap.skip(self._position - start, self.line)
+            chars = len(self.match(_FILLER))
+            self.skip(chars)
+            self._gap.skip(chars, self.line)
             if self._position < len(self._text):
                 return self._text[self._position]
             if (piece := next(self._pieces, None)) is None:
                 return ""
             self._text, self._position = piece, 0
+            if piece.startswith("{"):  # a shortcut for JSON Lines
+                return "{"
 
-    def skip(self) -> None:
-        self._position += 1
+    def skip(self, chars: int = 1) -> None:
+        self.line += self._text.count("\n", self._position, self._position + chars)
+        self._position += chars
+
+    def step_through(self, closing: str) -> Iterator[None]:
+        """Stop before each element of an array or object, which the caller consumes."""
+        self.skip()
+        while (char := self.peek()) != closing:
+            if not char:
+                raise self.error(f"there is no closing {closing}; the file may be truncated")
+            if char == ",":
+                self.skip()
+            else:
+                yield
+        self.skip()
 
     def skip_line(self) -> None:
         while (end := _LINE_END.search(self._text, self._position)) is None:
             self._text, self._position = next(self._pieces, "\n"), 0
-        self._advance(end.end())
+        self.skip(end.end() - self._position)
         self._gap.reset()
 
     def ends_after(self, chars: int) -> bool:
         """Return whether nothing significant follows the next characters."""
         line, text = self.line, self._text[self._position : self._position + chars]
-        self._advance(self._position + chars)
+        self.skip(chars)
         end_line, is_end = self.line, not self.peek()
         self.put_back(text + "\n" * (self.line - end_line))
         self.line = line
         return is_end
 
-    def matches(self, pattern: re.Pattern[str]) -> bool:
-        return pattern.match(self._text, self._position) is not None
-
-    def take_match(self, pattern: re.Pattern[str]) -> str:
-        """Consume and return the text that matches here, if any."""
-        match = pattern.match(self._text, self._position)
-        if match is None:
-            return ""
-        self._advance(match.end())
-        return match[0]
+    def match(self, pattern: re.Pattern[str]) -> str:
+        """Return the text that matches here, if any."""
+        found = pattern.match(self._text, self._position)
+        return found[0] if found else ""
 
     def put_back(self, text: str) -> None:
         self._text, self._position = text + self._text[self._position :], 0
@@ -203,9 +202,17 @@ class Scanner:
     def error(self, problem: str) -> InputError:
         return _Malformed(self.name, self.line, problem)
 
+    def take_name(self) -> str:
+        """Consume a member's name and colon."""
+        name = self.take_object()
+        if not isinstance(name, str) or self.peek() != ":":
+            raise self.error(f"invalid JSON: expected a name and : at {self.excerpt()!r}")
+        self.skip()
+        return name
+
     def take_row(self, is_element: bool = True) -> Any:
-        """Consume an object. Another element of an array may be returned as a `BadRecord`."""
-        if self.peek() == "{":
+        """Consume the object that `peek` found. Another element may become a `BadRecord`."""
+        if self._text.startswith("{", self._position):
             return self.take_object()
         error = self.error(f"expected a JSON object, found {self.excerpt()!r}")
         if is_element and self.marks_bad_records:
@@ -217,7 +224,7 @@ class Scanner:
     def take_object(self) -> Any:
         """Consume the next value, of any type."""
         value, chars = self.look()
-        self._advance(self._position + chars)
+        self.skip(chars)
         self._gap.reset()
         return value
 
@@ -244,41 +251,31 @@ class Scanner:
             if is_final or not self._extend():
                 raise self.error(f"invalid JSON in this record: {problem}")
 
-    def _advance(self, position: int) -> None:
-        self.line += self._text.count("\n", self._position, position)
-        self._position = position
-
     def _extend(self) -> bool:
         """Double the unread text, which keeps reparsing linear. Return False at the end.
 
         The text grows only to about as much as can be parsed, and then the record is refused.
         """
         parts = [self._text[self._position :]]
-        missing, meter, measured = len(parts[0]), None, 1
-        try:
-            self._source.check_length(missing, self.line)
-        except InputError as error:
-            raise TooLarge(*error.args) from None
-        if missing >= PIECE_CHARS:
-            meter = JsonMeter()
-            meter.add(parts[0])
-            if meter.is_over:
-                raise TooLarge(self._source.name, self.line, TOO_MANY_ELEMENTS)
-        measure_at = missing - PIECE_CHARS
-        for piece in self._pieces:
-            parts.append(piece)
-            missing -= len(piece)
-            if missing <= 0:
-                break
-            if meter is not None and missing <= measure_at:
-                parts[measured:] = ["".join(parts[measured:])]
-                meter.add(parts[-1])
-                measured, measure_at = len(parts), missing - PIECE_CHARS
-                if meter.is_over:
-                    break
+        missing = len(parts[0])
+        self._source.check_length(missing, self.line)
+        meter = JsonMeter()
+        meter.add(parts[0])
+        if meter.is_over:
+            raise TooLarge(self.name, self.line, TOO_MANY_ELEMENTS)
+        while missing > 0 and not meter.is_over and (block := self._read_block()):
+            parts.append(block)
+            meter.add(block)
+            missing -= len(block)
         self._text = "".join(parts)
         self._position = 0
         return len(parts) > 1
+
+    def _read_block(self) -> str:
+        block = ""
+        while len(block) < BLOCK_CHARS and (piece := next(self._pieces, "")):
+            block += piece
+        return block
 
 
 def _parse_decimal(text: str) -> Decimal:

@@ -61,50 +61,38 @@ def _open_file(source: Source, **options: Any) -> Any:
     )
 
 
-def _choose_page_bytes(source: Source, file: Any) -> int:
-    """Return the memory for pages: what the metadata asks for, if the file is large enough."""
-    groups = map(file.metadata.row_group, range(file.num_row_groups))
-    declared: int = max([0, *(group.total_byte_size for group in groups)])
-    file_bytes = source.packed_bytes or source.stream.seek(0, os.SEEK_END)
-    return min(_PAGE_COPIES * declared, PAGE_EXPANSION_MAX * file_bytes)
-
-
 def _read_rows(source: Source, file: Any, probe: RowProbe) -> Iterator[dict[str, Any]]:
-    limit, number = sizes.RECORD_MEMORY_BYTES_MAX // sizes.ELEMENT_BYTES, 0
     converter = RowConverter(source.name, file)
     paths = [column.path for column in file.schema if column.physical_type == "INT96"]
     int96_names = [
         name for name in file.schema_arrow.names if any(path.startswith(name) for path in paths)
     ]
     coarse_file = _open_file(source, coerce_int96_timestamp_unit="ms") if paths else None
-    page_bytes = _choose_page_bytes(source, file)
-    for index in range(file.num_row_groups):
-        batch_rows = _choose_batch_rows(source, file, probe, index, number, page_bytes)
+    groups = [*map(file.metadata.row_group, range(file.num_row_groups))]
+    declared = max([0, *(group.total_byte_size for group in groups)])
+    page_bytes = min(_PAGE_COPIES * declared, PAGE_EXPANSION_MAX * source.file_bytes)
+    before = 0
+    for index, group in enumerate(groups):
+        batch_rows = _choose_batch_rows(source, group, probe, index, before, page_bytes)
         options = {"batch_size": batch_rows, "row_groups": [index], "use_threads": False}
         twins = coarse_file.iter_batches(columns=int96_names, **options) if coarse_file else None
         for batch, twin in zip(file.iter_batches(**options), twins or repeat(None), strict=False):
-            step = len(batch) if sum(map(_count_elements, batch.columns)) <= limit else 1
-            for start in range(0, len(batch), max(step, 1)):
-                part = batch.slice(start, step)
-                if step == 1 and sum(map(_count_elements, part.columns)) > limit:
-                    raise _too_many(source, f"row {number + 1}")
-                number += len(part)
-                yield from converter.convert(part, twin and twin.slice(start, step))
+            before += len(batch)
+            yield from converter.convert(batch, twin)
 
 
 def _choose_batch_rows(
-    source: Source, file: Any, probe: RowProbe, index: int, before: int, page_bytes: int
+    source: Source, group: Any, probe: RowProbe, index: int, before: int, page_bytes: int
 ) -> int:
     """Return a safe batch size for a row group, after `before` rows. Raises InputError."""
-    group, memory = file.metadata.row_group(index), sizes.RECORD_MEMORY_BYTES_MAX
+    memory = sizes.RECORD_MEMORY_BYTES_MAX
     values = sum(group.column(at).num_values for at in range(group.num_columns))
     mean, mean_bytes = (each // max(group.num_rows, 1) for each in (values, group.total_byte_size))
-    if mean > memory // sizes.ELEMENT_BYTES or mean_bytes > memory // COPIES:
-        raise _too_many(source, f"row {before + 1} or one of the next")
-    batch_rows = min(_BATCH_VALUES // max(mean, 1), memory // COPIES // max(mean_bytes, 1))
+    batch_rows = min(_BATCH_VALUES // max(mean, 1), memory // (2 * COPIES * mean_bytes + 1))
     batch_rows = min(max(batch_rows, 1), _BATCH_ROWS)
     path = os.path.abspath(source.stream.name)
-    batch_rows, row = probe.decode(ProbeRequest(path, index, batch_rows, memory, page_bytes))
+    request = ProbeRequest(path, index, batch_rows, memory, page_bytes, sizes.ELEMENT_BYTES)
+    batch_rows, row = probe.decode(request)
     if row is None:
         return batch_rows
     if _PAGE_COPIES * group.total_byte_size > memory + page_bytes:
@@ -119,20 +107,3 @@ def _choose_batch_rows(
             "or export a damaged file again"
         )
     raise InputError(source.name, None, problem)
-
-
-def _count_elements(array: Any) -> int:
-    """Count an array's values with those nested in them. A struct, as a dict, counts thrice."""
-    if not (len(array) and hasattr(array, "flatten")):
-        return len(array)
-    if hasattr(array, "offsets"):
-        start, end = array.offsets[0].as_py(), array.offsets[-1].as_py()
-        return len(array) + _count_elements(array.values.slice(start, end - start))
-    nested = array.flatten()
-    if isinstance(nested, list):
-        return 3 * len(array) + sum(map(_count_elements, nested))
-    return len(array) + _count_elements(nested)
-
-
-def _too_many(source: Source, where: str) -> InputError:
-    return InputError(source.name, None, f"{where}: {sizes.TOO_MANY_ELEMENTS}")

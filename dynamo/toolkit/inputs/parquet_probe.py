@@ -48,6 +48,7 @@ class ProbeRequest(NamedTuple):
     batch_rows: int
     memory_bytes: int
     page_bytes: int
+    element_bytes: int
 
 
 class RowProbe:
@@ -124,7 +125,7 @@ class _Decoder:
     def _decode(self, file: Any, request: ProbeRequest) -> None:
         import pyarrow
 
-        if repeats_values := any("dictionary<" in str(each) for each in file.schema_arrow.types):
+        if any("dictionary<" in str(each) for each in file.schema_arrow.types):
             import pyarrow.compute  # before the memory is limited
         allowed_bytes = request.memory_bytes + request.page_bytes
         # The pool reports only its peak, which an earlier file may have set within its own limit.
@@ -136,7 +137,11 @@ class _Decoder:
         self._is_decoding.set()
         try:
             for batch in file.iter_batches(request.batch_rows, [request.group], use_threads=False):
-                self._check_batch(batch, request.memory_bytes, repeats_values)
+                copies = COPIES if len(batch) > 1 else 2
+                size = sum(_estimate_bytes(each, request, copies) for each in batch.columns)
+                if size > request.memory_bytes:
+                    self._refuse()
+                self._check_memory()
                 self._row += len(batch)
                 self._deadline_s = time.process_time() + cpu_s
         except MemoryError:
@@ -147,18 +152,6 @@ class _Decoder:
         self._check_memory()
         self._is_decoding.clear()
         self._is_idle.set()
-
-    def _check_batch(self, batch: Any, memory_bytes: int, repeats_values: bool) -> None:
-        encoded = _list_dictionary_arrays(*batch.columns) if repeats_values else []
-        # Each batch has the whole dictionaries, which count as pages.
-        shared = sum(array.dictionary.get_total_buffer_size() for array in encoded)
-        size_max = memory_bytes // (COPIES if len(batch) > 1 else 2)
-        if (
-            batch.get_total_buffer_size() - shared > size_max
-            or sum(map(_count_repeated_bytes, encoded)) > memory_bytes // COPIES
-        ):
-            self._refuse()
-        self._check_memory()
 
     def _check_memory(self) -> None:
         if self._pool.max_memory() > self._pool_bytes_max:
@@ -180,31 +173,25 @@ class _Decoder:
             os._exit(0)
 
 
-def _list_dictionary_arrays(*arrays: Any) -> list[Any]:
-    """Return the dictionary-encoded arrays among these, and nested in them."""
+def _estimate_bytes(array: Any, request: ProbeRequest, copies: int) -> int:
+    """Return the memory of an array's values once the parent has made Python objects of them."""
     import pyarrow
 
-    found = []
-    for array in arrays:
-        if isinstance(array, pyarrow.DictionaryArray):
-            found.append(array)
-        elif isinstance(array, pyarrow.ExtensionArray):
-            found += _list_dictionary_arrays(array.storage)
-        elif isinstance(array, pyarrow.StructArray):
-            found += _list_dictionary_arrays(*array.flatten())
-        elif hasattr(array, "values"):
-            found += _list_dictionary_arrays(array.values)
-    return found
-
-
-def _count_repeated_bytes(array: Any) -> int:
-    """Return the bytes of a dictionary-encoded array's strings, counting each use of one."""
+    array = getattr(array, "storage", array)  # of an extension type
+    size = request.element_bytes * len(array)
+    if isinstance(array, pyarrow.StructArray):  # a dict counts thrice
+        return 3 * size + sum(_estimate_bytes(each, request, copies) for each in array.flatten())
+    if hasattr(array, "values"):
+        return size + _estimate_bytes(array.values, request, copies)
+    if not isinstance(array, pyarrow.DictionaryArray):
+        return size + copies * int(array.get_total_buffer_size())
     import pyarrow.compute
 
+    # Each batch has the whole dictionary, which counts as a page. Each use of a string is a copy.
     with suppress(pyarrow.ArrowNotImplementedError):  # Other values have a fixed size.
         lengths = pyarrow.compute.binary_length(array.dictionary)
-        return lengths.take(array.indices).sum().as_py() or 0
-    return 0
+        size += COPIES * (lengths.take(array.indices).sum().as_py() or 0)
+    return size
 
 
 def _limit_data(more_bytes: int | None) -> None:

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from functools import cache, partial
-from itertools import islice, pairwise, repeat
+from itertools import islice, repeat
 from typing import Any
-from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from dynamo.toolkit.inputs.errors import warn
@@ -49,6 +48,7 @@ class RowConverter:
         """Each leaf of the array takes the next of the file's `columns`, and of `twins`."""
         import pyarrow
 
+        kind = array.type
         array, children = _split(array)
         if not children:
             return self._convert_leaf(array, next(columns), next(twins))
@@ -59,16 +59,12 @@ class RowConverter:
             if len(set(names)) < len(names):
                 raise ValueError(f"field names repeat in {names}")
             values = [dict(zip(names, row, strict=True)) for row in zip(*parts, strict=True)]
-        elif isinstance(array, pyarrow.MapArray):
-            pairs = zip(*parts, strict=True)
-            is_text = str(array.type.key_type) in ("string", "large_string", "string_view")
-            values = [
-                _build_map([*islice(pairs, end - start)], is_text)
-                for start, end in pairwise(array.offsets.to_pylist())
-            ]
         else:
             elements = iter(parts[0])
             values = [[*islice(elements, size or 0)] for size in array.value_lengths().to_pylist()]
+        if isinstance(kind, pyarrow.MapType):
+            is_text = str(kind.key_type) in ("string", "large_string", "string_view")
+            values = [_build_map(entries, is_text) for entries in values]
         if not array.null_count:
             return values
         validity = array.is_valid().to_pylist()
@@ -78,10 +74,6 @@ class RowConverter:
         import pyarrow
 
         kind, types = array.type, pyarrow.types
-        if types.is_float16(kind):
-            return _apply(float, array.to_pylist())
-        if column.logical_type.type == "UUID":
-            return _apply(lambda raw: UUID(bytes=raw), getattr(array, "storage", array).to_pylist())
         if column.converted_type in ("JSON", "ENUM") and types.is_binary(kind):
             return _apply(bytes.decode, array.to_pylist())
         if column.converted_type == "INTERVAL":
@@ -118,14 +110,13 @@ class RowConverter:
 
 
 def _split(array: Any) -> tuple[Any, list[Any]]:
-    """Return the array, or a nested extension's storage, and the arrays that are nested in it."""
+    """Return the array as a plain struct or list, if it is nested, and the arrays in it."""
     import pyarrow
 
     if isinstance(array, pyarrow.ExtensionArray) and array.storage.type.num_fields:
         array = array.storage
     if isinstance(array, pyarrow.MapArray):
-        start, end = array.offsets[0].as_py(), array.offsets[-1].as_py()
-        return array, array.values.slice(start, end - start).flatten()
+        array = array.view(pyarrow.list_(array.type.field(0)))
     if isinstance(array, pyarrow.StructArray):
         return array, array.flatten()
     return array, [array.flatten()] if array.type.num_fields else []
@@ -152,11 +143,12 @@ def _restore_int96_ns(wrapped_ns: int | None, ms: int) -> int | None:
     return None if wrapped_ns is None else ms * 10**6 + (wrapped_ns - ms * 10**6) % 2**64
 
 
-def _build_map(pairs: list[tuple[Any, ...]], has_text_keys: bool) -> Any:
+def _build_map(entries: list[dict[str, Any]], has_text_keys: bool) -> Any:
     """Only text can name a field in every codec and table. A repeated key keeps its values too."""
+    pairs = [[*entry.values()] for entry in entries]
     if has_text_keys and len(fields := dict(pairs)) == len(pairs):
         return fields
-    return [*map(list, pairs)]
+    return pairs
 
 
 def _build_interval(raw: bytes) -> dict[str, int]:

@@ -11,8 +11,9 @@ An object is keyed by id if most of its members are objects, and one of these si
 """
 
 import re
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from dynamo.toolkit.inputs.records import Record
@@ -43,83 +44,64 @@ _PLURAL = re.compile(r".+[^su]s", re.IGNORECASE)
 Names = tuple[str, ...]
 
 
+class Kind(Enum):
+    """What a place holds."""
+
+    KEYED = auto()
+    ROWS = auto()
+    KEYLESS = auto()
+    """An array of objects without the key field."""
+    EMPTY = auto()
+
+
 class Place(NamedTuple):
     """An array, or an object that is keyed by id, and the names that lead to it."""
 
     names: Names
-    is_array: bool = True
-    is_inside_row: bool = False
-    has_rows: bool = True
+    kind: Kind
+    is_inside_row: bool
 
 
-class RowSearch:
-    """The first places of each kind in one document."""
+def find_places(document: Record, is_row: Callable[[Record], bool]) -> list[Place]:
+    """Return the first places of each kind, the likelier ones first."""
 
-    def __init__(self, document: Record, is_row: Callable[[Record], bool]) -> None:
-        self._is_row = is_row
-        self.keyed: list[Place] = []
-        """Objects that are keyed by id."""
-        self._row_arrays: list[Place] = []
-        self._keyless_arrays: list[Place] = []
-        """Their first object has no key field."""
-        self._empty_arrays: list[Place] = []
-        self._visit((), document, is_row_value=False, is_inside_row=False)
-
-    def list_choices(self) -> list[Place]:
-        """Return the places that may be meant. A single one is safe to read."""
-        arrays = self._row_arrays or self._keyless_arrays
-        if not self.keyed:
-            return arrays
-        if len(arrays) == 1 and not arrays[0].is_inside_row and arrays[0].has_rows:
-            return arrays  # the keyed objects are its lookup tables
-        places = self.list_places()
-        return [] if len(places) == 1 and _is_metadata(places[0]) else places
-
-    def list_places(self) -> list[Place]:
-        """Return all places that a user may name, the likelier ones first."""
-        places = [*self.keyed, *self._row_arrays, *self._keyless_arrays, *self._empty_arrays]
-        return sorted(places, key=lambda place: place.is_inside_row)
-
-    def _visit(self, names: Names, value: Any, is_row_value: bool, is_inside_row: bool) -> None:
+    def visit(names: Names, value: Any, is_row_value: bool, is_inside_row: bool) -> Iterator[Place]:
         if isinstance(value, list):
-            self._add_array(Place(names, is_inside_row=is_inside_row), value)
+            objects = [*islice((each for each in value if isinstance(each, dict)), _SAMPLED)]
+            if any(map(is_row, objects)):
+                yield Place(names, Kind.ROWS, is_inside_row)
+            elif not is_inside_row and (objects or not (value or _is_metadata(names))):
+                yield Place(names, Kind.KEYLESS if objects else Kind.EMPTY, is_inside_row)
         elif isinstance(value, dict) and len(names) < LEVELS:
-            is_keyed = not is_inside_row and is_keyed_by_id(names, value)
-            if is_keyed:
-                _keep(self.keyed, Place(names, is_array=False, is_inside_row=is_row_value))
+            if is_keyed := not is_inside_row and _is_keyed_by_id(names, value):
+                yield Place(names, Kind.KEYED, is_row_value)
             for name, child in value.items():
                 inner = (*names, name[: NAME_CHARS + 1])
-                self._visit(inner, child, is_keyed, is_inside_row or is_row_value)
+                yield from visit(inner, child, is_keyed, is_inside_row or is_row_value)
 
-    def _add_array(self, place: Place, array: list[Any]) -> None:
-        objects = list(islice(filter(lambda each: isinstance(each, dict), array), _SAMPLED))
-        if objects and self._is_row(objects[0]):
-            _keep(self._row_arrays, place)
-        elif any(map(self._is_row, objects[1:])):
-            _keep(self._keyless_arrays, place)
-        elif place.is_inside_row:
-            return
-        elif objects:
-            _keep(self._keyless_arrays, place._replace(has_rows=False))
-        elif not array and not _is_metadata(place):
-            _keep(self._empty_arrays, place)
+    kept: dict[Kind, list[Place]] = {kind: [] for kind in Kind}
+    for place in visit((), document, is_row_value=False, is_inside_row=False):
+        if len(kept[place.kind]) <= _PLACES_KEPT:
+            kept[place.kind].append(place)
+    return sorted(chain(*kept.values()), key=lambda place: place.is_inside_row)
 
 
-def _is_metadata(place: Place) -> bool:
-    return bool(place.names and _METADATA.fullmatch(place.names[-1]))
+def list_choices(places: list[Place]) -> list[Place]:
+    """Return the places that may be meant. A single one is safe to read."""
+    arrays = [place for place in places if place.kind is Kind.ROWS]
+    if not any(place.kind is Kind.KEYED for place in places):
+        return arrays or [place for place in places if place.kind is Kind.KEYLESS]
+    if len(arrays) == 1 and not arrays[0].is_inside_row:
+        return arrays  # the keyed objects are its lookup tables
+    return [] if len(places) == 1 and _is_metadata(places[0].names) else places
 
 
-def _keep(places: list[Place], place: Place) -> None:
-    if len(places) <= _PLACES_KEPT:
-        places.append(place)
+def _is_metadata(names: Names) -> bool:
+    return bool(names and _METADATA.fullmatch(names[-1]))
 
 
-def is_keyed_by_id(names: Names, value: Record) -> bool:
-    """Tell `{"c1": {...}, "c2": {...}}` from a wrapper such as `{"data": {...}, "meta": {...}}`.
-
-    Most members must be objects. Then names that look like ids, a field that two members share, or
-    a plural name of the whole is enough.
-    """
+def _is_keyed_by_id(names: Names, value: Record) -> bool:
+    """Tell `{"c1": {...}, "c2": {...}}` from a wrapper such as `{"data": {...}, "meta": {...}}`."""
     members = [each for each in islice(value.items(), _SAMPLED) if each[1] is not None]
     objects = [(name, row) for name, row in members if isinstance(row, dict)]
     rows = [(name, row) for name, row in objects if not is_wrapper_name(name)]
@@ -160,7 +142,7 @@ def format_places(places: list[Place]) -> str:
 
 
 def _format_place(place: Place) -> str:
-    if place.is_array:
+    if place.kind is not Kind.KEYED:
         return format_path(place.names)
     whole = "" if place.names else "the whole document, "
     return f"{format_path(place.names)} ({whole}keyed by id)"

@@ -80,15 +80,21 @@ class TextMeter:
     """Measures text that is to be joined. One character beyond ASCII doubles all of it."""
 
     def __init__(self) -> None:
-        self._chars, self._factor, self.delimiters = 0, 1, 0
+        self._chars, self._factor, self._delimiters = 0, 1, 0
 
     @property
     def chars(self) -> int:
         return self._chars * self._factor
 
+    @property
+    def is_dense(self) -> bool:
+        """Whether it has too many elements for one row. Parsing takes 6 bytes per character."""
+        memory_bytes = 6 * self.chars + ELEMENT_BYTES * self._delimiters
+        return self._delimiters > COLUMNS_MAX and memory_bytes > RECORD_MEMORY_BYTES_MAX
+
     def add(self, text: str) -> None:
         self._chars += len(text)
-        self.delimiters += count_delimiters(text) + 1
+        self._delimiters += count_delimiters(text) + 1
         if not text.isascii():
             self._factor = 2
 
@@ -101,12 +107,6 @@ def measure_text(text: str) -> int:
 def count_delimiters(text: str) -> int:
     """Count the characters that may separate cells, or elements within a cell."""
     return sum(map(text.count, DELIMITERS))
-
-
-def is_dense_row(chars: int, delimiters: int) -> bool:
-    """Return whether a row of text has too many elements. Parsing takes 6 bytes per character."""
-    memory_bytes = 6 * chars + ELEMENT_BYTES * delimiters
-    return delimiters > COLUMNS_MAX and memory_bytes > RECORD_MEMORY_BYTES_MAX
 
 
 def is_dense_json(texts: Iterable[str | bytes], bytes_max: int | None = None) -> bool:

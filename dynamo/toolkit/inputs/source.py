@@ -15,8 +15,8 @@ from tempfile import NamedTemporaryFile
 from typing import IO, Literal
 
 from dynamo.toolkit.inputs import compression
-from dynamo.toolkit.inputs.errors import InputError
-from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, TextMeter, is_dense_row
+from dynamo.toolkit.inputs.errors import InputError, TooLarge
+from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS, GapMeter, TextMeter
 from dynamo.toolkit.inputs.text import decode_lines
 
 RECORD_CHARS_MAX = 64 << 20
@@ -64,8 +64,8 @@ class Source:
     """Lowers RECORD_CHARS_MAX."""
     marks_bad_records: bool = False
     """Whether a record with a known end yields a `BadRecord` instead of raising its error."""
-    packed_bytes: int = 0
-    """The size of the compressed file that held a Parquet or XLSX file; 0 if there was none."""
+    file_bytes: int = 0
+    """The size of a Parquet or XLSX file, or of the compressed file that held it."""
 
     def pieces(self) -> Iterator[str]:
         """Yield lines with their endings, splitting those that exceed PIECE_CHARS."""
@@ -103,14 +103,14 @@ class Source:
     def check_row(self, row: TextMeter, line: int) -> None:
         """Raise InputError if a row of delimited text is too large to parse."""
         self.check_length(row.chars, line, ROW_CHARS_MAX)
-        if is_dense_row(row.chars, row.delimiters):
+        if row.is_dense:
             raise InputError(self.name, line, TOO_MANY_ELEMENTS)
 
     def check_length(self, chars: int, line: int | None, limit: int = sys.maxsize) -> None:
-        """Raise InputError if a record of this length is too long to hold in memory."""
+        """Raise TooLarge if a record of this length is too long to hold in memory."""
         if chars > (limit := min(limit, self.chars_max or RECORD_CHARS_MAX)):
             problem = f"longer than {limit:,} characters; check the file's format"
-            raise InputError(self.name, line, problem)
+            raise TooLarge(self.name, line, problem)
 
 
 @contextmanager
@@ -124,22 +124,16 @@ def open_source(
     name = str(file) if isinstance(file, Path) else name
     with ExitStack() as stack:
         stream = stack.enter_context(file.open("rb")) if isinstance(file, Path) else file
-        expander = compression.Expander(name)
-        for _ in ("the file", "its content"):
-            head, stream = _peek(stream, stack)
-            if head.startswith(compression.ZIP_START):
-                archive = stack.enter_context(compression.open_archive(stream, name))
-                if "[Content_Types].xml" in archive.namelist():
-                    yield Source(name, "xlsx", stream, packed_bytes=expander.packed_bytes)
-                    return
-                stream = expander.open_member(archive, compression.find_only_file(archive, name))
-            elif compression.is_compressed(head):
-                stream = expander.open_stream(head, stream)
-            else:
-                form = _detect_format(head, name, encoding)
-                yield Source(name, form, stream, encoding, packed_bytes=expander.packed_bytes)
-                return
-        raise InputError(name, None, "it is compressed twice; unpack it first")
+        head, stream = _peek(stream, stack)
+        outer = stream
+        form = _detect_format(head, stream, name, encoding)
+        if form is None:
+            content = compression.join_pieces(compression.expand(head, outer, name))
+            head, stream = _peek(content, stack)
+            form = _detect_format(head, stream, name, encoding)
+        if form is None:
+            raise InputError(name, None, "it is compressed twice; unpack it first")
+        yield Source(name, form, stream, encoding, file_bytes=compression.measure_file(outer))
 
 
 def _peek(stream: IO[bytes], stack: ExitStack) -> tuple[bytes, IO[bytes]]:
@@ -159,7 +153,10 @@ def _peek(stream: IO[bytes], stack: ExitStack) -> tuple[bytes, IO[bytes]]:
     return head, stream
 
 
-def _detect_format(head: bytes, name: str, encoding: str | None) -> Format:
+def _detect_format(head: bytes, file: IO[bytes], name: str, encoding: str | None) -> Format | None:
+    """Return None for a compressed file."""
+    if compression.is_compressed(head):
+        return "xlsx" if compression.is_workbook(head, file, name) else None
     if head.startswith(_PARQUET_START):
         return "parquet"
     if _ION_START.match(head):

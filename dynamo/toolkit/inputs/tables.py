@@ -96,7 +96,6 @@ def read_table(source: Source, *headers: Sequence[str], lossy: bool = False) -> 
     """
     if source.format == "xlsx":
         return _read_workbook(source, headers)
-    csv.field_size_limit(max(csv.field_size_limit(), RECORD_CHARS_MAX))
     lines = source.lines()
     top = _take_top(lines, len, _HEADER_SEARCH_CHARS)
     candidates = []
@@ -112,17 +111,15 @@ def read_table(source: Source, *headers: Sequence[str], lossy: bool = False) -> 
     rows, index, separator = max(candidates, key=lambda each: len(each[0][each[1]]))
     _report_titles(source.name, rows[:index])
     is_spaced = top[index].count(f"{separator} ") == top[index].count(separator) > 0
-    feed = _RowFeed(source, chain(top[index:], lines), index + 1)
-    reader = csv.reader(feed, delimiter=separator, skipinitialspace=is_spaced, strict=not lossy)
-    return _build_table(source, _number_rows(source.name, reader, feed), separator, lossy)
+    dialect = {"delimiter": separator, "skipinitialspace": is_spaced, "strict": not lossy}
+    numbered = _parse_rows(source, chain(top[index:], lines), index + 1, **dialect)
+    return _build_table(source, numbered, separator, lossy)
 
 
 def read_rows(source: Source, separator: str) -> Iterator[NumberedRow]:
     """Return the rows of RFC 4180 text, skipping only empty lines. Raises InputError."""
-    csv.field_size_limit(max(csv.field_size_limit(), RECORD_CHARS_MAX))
-    feed = _RowFeed(source, source.lines(), 1)
-    reader = csv.reader(feed, delimiter=separator, strict=True)
-    return filter(itemgetter(1), _number_rows(source.name, reader, feed))
+    rows = _parse_rows(source, source.lines(), 1, delimiter=separator, strict=True)
+    return filter(itemgetter(1), rows)
 
 
 def _read_workbook(source: Source, headers: Sequence[Sequence[str]]) -> InputTable:
@@ -152,8 +149,8 @@ def _take_top[T](rows: Iterator[T], measure: Callable[[T], int], size_max: int) 
 
 def _split(line: str, separator: str) -> list[str]:
     """Return the cells of a line that may be the header."""
-    reader = csv.reader([line[:_HEADER_SEARCH_CHARS]], delimiter=separator, skipinitialspace=True)
-    cells = next(reader, [])
+    reader = _open_csv([line[:_HEADER_SEARCH_CHARS]], delimiter=separator, skipinitialspace=True)
+    cells: list[str] = next(reader, [])
     return cells if len(cells) <= COLUMNS_MAX else []
 
 
@@ -173,39 +170,37 @@ def _report_titles(name: str, rows: list[list[Any]]) -> None:
         warn(name, f"the header is on line {len(rows) + 1}; ignoring the lines above it")
 
 
-class _RowFeed:
-    """The lines for a CSV reader. Quotes let a row span lines, so its size is checked here."""
+def _parse_rows(
+    source: Source, lines: Iterator[str], number: int, **dialect: Any
+) -> Iterator[NumberedRow]:
+    """Yield each row with its first line, counting from `number`."""
 
-    def __init__(self, source: Source, lines: Iterator[str], first: int) -> None:
-        self._source, self._lines = source, lines
-        self.row_start = first
-        """The line on which the reader's current row began."""
-        self._next = first
-
-    def __iter__(self) -> Iterator[str]:
-        first, row = "", TextMeter()
-        for line in self._lines:
-            if self._next == self.row_start:
-                first = line
+    def feed() -> Iterator[str]:
+        """Quotes let a row span lines, so `Source.lines` has not checked its whole size."""
+        row = TextMeter()
+        for at, line in enumerate(lines, first):
+            if at == number:
+                start = line
             else:
-                row = TextMeter() if first else row
-                row.add(first + line)
-                first = ""
-                self._source.check_row(row, self.row_start)
-            self._next += 1
+                row = TextMeter() if start else row
+                row.add(start + line)
+                start = ""
+                source.check_row(row, number)
             yield line
 
-    def end_row(self) -> None:
-        self.row_start = self._next
-
-
-def _number_rows(name: str, reader: Any, feed: _RowFeed) -> Iterator[NumberedRow]:
+    first = number
+    reader = _open_csv(feed(), **dialect)
     try:
         for cells in reader:
-            yield feed.row_start, cells
-            feed.end_row()
+            yield number, cells
+            number = first + reader.line_num
     except csv.Error as error:
-        raise InputError(name, feed.row_start, f"invalid CSV: {error}; check the quotes") from error
+        raise InputError(source.name, number, f"invalid CSV: {error}; check the quotes") from error
+
+
+def _open_csv(lines: Iterable[str], **dialect: Any) -> Any:
+    csv.field_size_limit(max(csv.field_size_limit(), RECORD_CHARS_MAX))
+    return csv.reader(lines, **dialect)
 
 
 def _build_table(

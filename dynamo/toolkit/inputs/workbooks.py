@@ -1,12 +1,11 @@
 """Read XLSX workbooks with openpyxl, an optional dependency."""
 
-import io
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO, Any
 
-from dynamo.toolkit.inputs.compression import Expander, join_pieces, open_archive, read_pieces
+from dynamo.toolkit.inputs.compression import join_pieces, read_pieces
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.sizes import TOO_MANY_ELEMENTS
 from dynamo.toolkit.inputs.source import Source
@@ -18,7 +17,8 @@ string, and to all that is neither, such as styles."""
 STRINGS_BYTES_MAX = 200 << 20
 """The estimated memory of the shared strings, which openpyxl reads before the first row."""
 TAGS_PER_BYTE_MAX = 16
-"""For each byte of the file, beyond twice ROW_TAGS_MAX. Spreadsheets write about one."""
+"""For each byte of the file, beyond twice ROW_TAGS_MAX. Spreadsheets write about one. This also
+bounds the decompressed size, because long text counts as tags."""
 
 _BOUNDARY = re.compile(rb"<(?:\w{1,20}:)?(row|si)[\s>/]")
 _TAG_BYTES, _STRING_BYTES = 128, 160
@@ -34,7 +34,7 @@ def read_sheets(source: Source) -> dict[str, Iterator[list[Any]]]:
         raise InputError(source.name, None, problem) from None
     with _translate_errors(source):
         reader: Any = ExcelReader(source.stream, read_only=True, data_only=True, keep_links=False)
-        reader.archive = _MeteredArchive(source)
+        reader.archive = _MeteredArchive(reader.archive, source)
         reader.read()
     return {sheet.title: _read_rows(source, sheet) for sheet in reader.wb.worksheets}
 
@@ -42,12 +42,11 @@ def read_sheets(source: Source) -> dict[str, Iterator[list[Any]]]:
 class _MeteredArchive:
     """Gives openpyxl the workbook's parts, and refuses XML that it would hold as a huge tree."""
 
-    def __init__(self, source: Source) -> None:
-        self._archive = open_archive(source.stream, source.name)
+    def __init__(self, archive: Any, source: Source) -> None:
+        self._archive = archive
         self.filename = source.name
-        self.namelist = self._archive.namelist
-        file_bytes = source.packed_bytes or source.stream.seek(0, io.SEEK_END)
-        self._tags_left = 2 * ROW_TAGS_MAX + TAGS_PER_BYTE_MAX * file_bytes
+        self.namelist = archive.namelist
+        self._tags_left = 2 * ROW_TAGS_MAX + TAGS_PER_BYTE_MAX * source.file_bytes
 
     def open(self, part: str, mode: str = "r") -> IO[bytes]:
         return join_pieces(self._measure(part, is_streamed=True))
@@ -57,7 +56,7 @@ class _MeteredArchive:
 
     def _measure(self, part: str, is_streamed: bool) -> Iterator[bytes]:
         tree_tags, strings_bytes, text_bytes, tail = 0, 0, 0, b""
-        for piece in read_pieces(Expander(self.filename).open_member(self._archive, part)):
+        for piece in read_pieces(self._archive.open(part)):
             text = piece.replace(b"\0", b"")  # for UTF-16
             tags = max(text.count(b"<"), text.count(b"=") // 8, len(piece) // _TAG_BYTES)
             starts = _BOUNDARY.findall(text) if is_streamed else []

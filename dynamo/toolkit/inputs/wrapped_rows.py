@@ -4,29 +4,34 @@ Nested rows are searched for only in a single object that lacks the key field. O
 key field could import the orders' line items instead of the orders.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from dynamo.toolkit.inputs.errors import BadRecord, InputError, warn
-from dynamo.toolkit.inputs.json_files import SCAN_START, Scanner, TooLarge, scan_objects
+from dynamo.toolkit.inputs.errors import BadRecord, InputError, TooLarge, warn
+from dynamo.toolkit.inputs.json_files import SCAN_START, Scanner, scan_objects
 from dynamo.toolkit.inputs.records import Record
 from dynamo.toolkit.inputs.row_search import (
     LEVELS,
     NAME_CHARS,
     ROOT,
+    Kind,
     Names,
     Place,
-    RowSearch,
+    find_places,
     format_path,
     format_places,
     is_wrapper_name,
+    list_choices,
 )
 from dynamo.toolkit.inputs.source import Source
 
-_SEARCHED_VALUES = 20_000
-"""The values before its rows at which a large document is no longer taken for a wrapper."""
+_OUTLINED_VALUES = 20_000
+"""How many values of a streamed document are searched for its rows."""
+_ROW = {"is_row": True}
+"""Stands for a row in an outline, where any other object in an array is empty."""
 
 Rows = Iterator[tuple[int, Record]]
 IsRow = Callable[[Record], bool]
@@ -48,20 +53,15 @@ def read_wrapped(
     Without a path, a file is unwrapped only if it is one object that is no row itself.
     Raises InputError.
     """
-    scanner, too_large = Scanner(source, exact_numbers), None
+    scanner = Scanner(source, exact_numbers)
     if path is not None:
-        yield from _read_path(scanner, path, max(NAME_CHARS, len(path)))
-        return
-    if scanner.peek() == "{":
-        try:
-            path = _find_path(scanner, is_row)
-        except TooLarge as error:
-            if not scanner.matches(SCAN_START):
-                too_large = InputError(*error.args)  # the traceback holds copies of the text
-    if too_large is not None:
-        yield from _read_large(scanner, is_row, too_large)
-    else:
-        yield from scan_objects(scanner) if path is None else _read_path(scanner, path)
+        return _read_path(scanner, path, max(NAME_CHARS, len(path)))
+    try:
+        path = _find_path(scanner, is_row) if scanner.peek() == "{" else None
+    except TooLarge as error:
+        if not scanner.match(SCAN_START):
+            return _read_large(scanner, is_row, error.problem)
+    return scan_objects(scanner) if path is None else _read_path(scanner, path, NAME_CHARS)
 
 
 def _find_path(scanner: Scanner, is_row: IsRow) -> str | None:
@@ -71,59 +71,144 @@ def _find_path(scanner: Scanner, is_row: IsRow) -> str | None:
         if document.get("type") == "FeatureCollection" and document.get("features"):
             warn(scanner.name, "the collection is one row; --rows features reads its features")
         return None
-    search = RowSearch(document, is_row)
-    if not (choices := search.list_choices()):
+    places = find_places(document, is_row)
+    if not (choices := list_choices(places)):
         if any(isinstance(each, dict) for each in document.values()):
             remedy = f"if they are keyed by id, name their object with --rows PATH or --rows {ROOT}"
             warn(scanner.name, f"found no rows inside the first object; {remedy}")
         return None
     del document  # `ends_after` copies its text
-    names = choices[0].names
     if not scanner.ends_after(chars):
-        remedy = f"--rows {format_path(names)} reads the rows inside them"
+        remedy = f"--rows {format_path(choices[0].names)} reads the rows inside them"
         warn(scanner.name, f"each object is one row; {remedy}")
         return None
-    if len(choices) > 1:
-        raise _refuse_choices(scanner, choices)
-    if choices[0].is_array:
-        _report_array(scanner, names, search.keyed)
-    else:
-        warn(scanner.name, f"reading the rows in {format_places(choices)}; --rows selects others")
+    return _choose_path(scanner, places)
+
+
+def _read_large(scanner: Scanner, is_row: IsRow, too_large: str) -> Rows:
+    """Read the first array of rows in a document that cannot be examined as a whole.
+
+    An object that is keyed by id is only suggested, because the unread part may hold the rows.
+    """
+    line = scanner.line
+    preview = _Walk(scanner.copy_window(), None, NAME_CHARS, is_row)
+    with suppress(InputError):  # The text in memory shows what follows an array. It ends anywhere.
+        deque(islice(preview.visit(), _OUTLINED_VALUES), maxlen=0)
+    walk = _Walk(scanner, None, NAME_CHARS, is_row)
+    walk.outline = preview.outline
+    steps = walk.visit()
+    if is_row(walk.outline) or not any(walk.row_arrays for _ in islice(steps, _OUTLINED_VALUES)):
+        places = walk.find_places()
+        hint = "if it wraps the rows, name them with --rows PATH and their key with --key FIELD"
+        if any(place.kind is Kind.KEYED for place in places):
+            hint = f"to stream its rows, name them with --rows PATH: {format_places(places)}"
+        raise InputError(scanner.name, line, f"{too_large}; {hint}")
+    walk.path = _choose_path(scanner, walk.find_places())
+    yield from filter(None, steps)
+    _check_only_choice(scanner, walk.find_places())
+    yield from _read_path(scanner, walk.path, NAME_CHARS)
+
+
+def _choose_path(scanner: Scanner, places: list[Place]) -> str:
+    """Report the only choice, and the other readings, because nothing in a file rules them out."""
+    _check_only_choice(scanner, places)
+    (chosen,) = list_choices(places)
+    names = chosen.names
+    shown = format_places([chosen]) if chosen.kind is Kind.KEYED else f"`{format_path(names)}`"
+    message = f"reading the rows in {shown}; --rows selects others"
+    if keyed := [place for place in places if place.kind is Kind.KEYED]:
+        message += "" if chosen in keyed else f", such as {format_places(keyed)}"
+    elif len(names) > 1 and not is_wrapper_name(names[-2]):
+        message += f", such as `{format_path(names[:-2])}` if `{names[-2]}` is an id"
+    warn(scanner.name, message)
     return ".".join(names) if names else ROOT
 
 
-def _read_path(scanner: Scanner, wanted: str, name_chars: int = NAME_CHARS) -> Rows:
-    def is_wanted(names: Names) -> bool:
-        if not names:
-            return wanted == ROOT or (not wanted and scanner.peek() == "[")
-        return ".".join(names) == wanted
+def _check_only_choice(scanner: Scanner, places: list[Place]) -> None:
+    if len(choices := list_choices(places)) > 1:
+        problem = f"it has several arrays or objects of rows: {format_places(choices)}"
+        raise InputError(scanner.name, None, f"{problem}; choose one with --rows PATH")
 
-    levels = max(LEVELS, wanted.count(".") + 1)
+
+def _read_path(scanner: Scanner, path: str, name_chars: int) -> Rows:
     while char := scanner.peek():
-        for _ in _step_through(scanner, "]") if char == "[" else [None]:  # an array of pages
-            line, is_found, outline = scanner.line, False, _Outline(lambda _: False)
-            for names in _walk(scanner, levels, name_chars, is_wanted):
-                if scanner.peek() in ("[", "{") and is_wanted(names):
-                    is_found = True
-                    yield from _read_rows(scanner, names)
-                    continue
-                for _ in outline.visit(scanner, [names]):
-                    scanner.take_object()
-            if not is_found:
-                places = outline.search().list_places()
+        for _ in scanner.step_through("]") if char == "[" else [None]:  # an array of pages
+            line = scanner.line
+            walk = _Walk(scanner, path, name_chars, is_row=lambda _: False)
+            yield from filter(None, walk.visit())
+            if not walk.is_found:
+                places = walk.find_places()
                 remedy = f"the choices are {format_places(places)}" if places else "omit --rows"
-                problem = f"the document has no array `{wanted:.{NAME_CHARS}}`, nor such an object"
+                problem = f"the document has no array `{path:.{NAME_CHARS}}`, nor such an object"
                 raise InputError(scanner.name, line, f"{problem}; {remedy}")
 
 
-def _read_rows(scanner: Scanner, names: Names) -> Rows:
-    if _is_array(scanner):
-        for _ in _step_through(scanner, "]"):
-            yield scanner.line, scanner.take_row()
-        return
-    for _ in _step_through(scanner, "}"):
-        line, id = scanner.line, _take_name(scanner)
-        is_array, row = _is_array(scanner), scanner.take_row()
+class _Walk:
+    """One pass over a document, which reads the rows at `path` and keeps an outline of it.
+
+    A name is cut one character after `name_chars`, because those of all levels stay in memory.
+    """
+
+    def __init__(self, scanner: Scanner, path: str | None, name_chars: int, is_row: IsRow) -> None:
+        self._scanner = scanner
+        self._name_chars = name_chars
+        self._is_row = is_row
+        self._levels = max(LEVELS, (path or "").count(".") + 1)
+        self._values = 0
+        self.path = path
+        """It may still be set when `row_arrays` has just grown."""
+        self.outline: Record = {}
+        """The first names, with one marker in place of each array's elements."""
+        self.row_arrays = 0
+        self.is_found = False
+
+    def find_places(self) -> list[Place]:
+        return find_places(self.outline, is_row=bool)
+
+    def visit(self, names: Names = ()) -> Iterator[tuple[int, Record] | None]:
+        """Consume the next value. Yield its rows, and None for each other value in it."""
+        scanner = self._scanner
+        char = scanner.peek()
+        path = ".".join(names) if names else ROOT
+        self.is_found |= char in ("[", "{") and path == self.path
+        self._values += 1
+        yield None
+        if char == "[":
+            self._note(names, [{}])
+            for index, _ in enumerate(scanner.step_through("]")):
+                if index == 0 and scanner.peek() == "{" and self._is_row(scanner.look()[0]):
+                    self.row_arrays += 1
+                    self._note(names, [_ROW])
+                yield None
+                if path == self.path:
+                    yield scanner.line, scanner.take_row()
+                else:
+                    scanner.take_object()
+        elif char == "{" and path == self.path:
+            yield from _read_keyed_rows(scanner, names)
+        elif char == "{" and len(names) < self._levels:
+            for _ in scanner.step_through("}"):
+                yield from self.visit((*names, scanner.take_name()[: self._name_chars + 1]))
+        else:
+            self._note(names, True)
+            scanner.take_object()
+
+    def _note(self, names: Names, marker: object) -> None:
+        """A second array of rows is noted however late it is, because it is another choice."""
+        is_wanted = self._values <= _OUTLINED_VALUES or (marker == [_ROW] and self.row_arrays <= 2)
+        if names and is_wanted:
+            parent = self.outline
+            for name in names[:-1]:
+                if not isinstance(parent.get(name), dict):
+                    parent[name] = {}
+                parent = parent[name]
+            parent[names[-1]] = marker
+
+
+def _read_keyed_rows(scanner: Scanner, names: Names) -> Rows:
+    for _ in scanner.step_through("}"):
+        line, id = scanner.line, scanner.take_name()
+        is_array, row = scanner.peek() == "[", scanner.take_row()
         if isinstance(row, BadRecord):
             problem = f"`{id:.{NAME_CHARS}}` is not a row: {row.error.problem}"
             if is_array:
@@ -131,141 +216,3 @@ def _read_rows(scanner: Scanner, names: Names) -> Rows:
             yield line, BadRecord(InputError(scanner.name, line, problem))
         else:
             yield line, KeyedRow(id, row)
-
-
-def _read_large(scanner: Scanner, is_row: IsRow, too_large: InputError) -> Rows:
-    """Read the first array of rows in a document that cannot be examined as a whole.
-
-    An object that is keyed by id is only suggested, because the unread part may hold the rows.
-    """
-    outline, window, chosen = _Outline(is_row), scanner.copy_window(), None
-    with suppress(InputError):  # The text in memory shows what follows an array. It ends anywhere.
-        for _ in islice(outline.visit(window, _walk(window)), _SEARCHED_VALUES):
-            window.take_object()
-    for count, (names, starts_rows) in enumerate(outline.visit(scanner, _walk(scanner))):
-        if chosen is None and (count > _SEARCHED_VALUES or is_row({".".join(names): None})):
-            break
-        if starts_rows and chosen is not None:
-            raise _refuse_choices(scanner, [*outline.search().keyed, Place(chosen), Place(names)])
-        if starts_rows:
-            outline.check_only_choice(scanner)
-            _report_array(scanner, chosen := names, outline.search().keyed)
-        if names == chosen:
-            yield scanner.line, scanner.take_row()
-        else:
-            scanner.take_object()
-    if chosen is None:
-        raise _refuse_large(too_large, outline.search().list_places())
-    outline.check_only_choice(scanner)  # with the siblings that came after the window
-    yield from _read_path(scanner, ".".join(chosen))
-
-
-class _Outline:
-    """The first names of a document that is streamed, without its values."""
-
-    def __init__(self, is_row: IsRow) -> None:
-        self._is_row = is_row
-        self._document: Record = {}
-        self._names_left = 2 * _SEARCHED_VALUES
-
-    def visit(self, scanner: Scanner, places: Iterable[Names]) -> Iterator[tuple[Names, bool]]:
-        """Stop before the value at each place, or before each element of an array there.
-
-        The caller consumes it, and is told whether it is the first of an array of rows.
-        """
-        for names in places:
-            is_array = _is_array(scanner)
-            self._add(names, [{}] if is_array else True)
-            for index, _ in enumerate(_step_through(scanner, "]") if is_array else [None]):
-                is_first = is_array and index == 0 and scanner.peek() == "{"
-                if starts_rows := is_first and self._is_row(scanner.look()[0]):
-                    self._add(names, [{"is_row": True}])
-                yield names, starts_rows
-
-    def search(self) -> RowSearch:
-        return RowSearch(self._document, is_row=bool)
-
-    def check_only_choice(self, scanner: Scanner) -> None:
-        if len(choices := self.search().list_choices()) > 1:
-            raise _refuse_choices(scanner, choices)
-
-    def _add(self, names: Names, value: object) -> None:
-        parent = self._document
-        for depth, whole_name in enumerate(names, 1):
-            name = whole_name[: NAME_CHARS + 1]
-            self._names_left -= name not in parent
-            if self._names_left < 0:
-                return
-            if depth == len(names):
-                parent[name] = value
-            elif not isinstance(parent.get(name), dict):
-                parent[name] = {}
-            parent = parent[name]
-
-
-def _walk(
-    scanner: Scanner,
-    levels: int = LEVELS,
-    name_chars: int = NAME_CHARS,
-    is_end: Callable[[Names], bool] = lambda _: False,
-    names: Names = (),
-) -> Iterator[Names]:
-    """Descend into objects, and yield the names of each other value, which the caller consumes.
-
-    A name is cut one character after `name_chars`, because those of all levels stay in memory.
-    """
-    if scanner.peek() != "{" or len(names) == levels or is_end(names):
-        yield names
-        return
-    for _ in _step_through(scanner, "}"):
-        name = _take_name(scanner)[: name_chars + 1]
-        yield from _walk(scanner, levels, name_chars, is_end, (*names, name))
-
-
-def _take_name(scanner: Scanner) -> str:
-    name = scanner.take_object()
-    if not isinstance(name, str) or scanner.peek() != ":":
-        raise scanner.error(f"invalid JSON: expected a name and : at {scanner.excerpt()!r}")
-    scanner.skip()
-    return name
-
-
-def _is_array(scanner: Scanner) -> bool:
-    return scanner.peek() == "["
-
-
-def _step_through(scanner: Scanner, closing: str) -> Iterator[None]:
-    """Stop before each element of an array or object, which the caller consumes."""
-    scanner.skip()
-    while (char := scanner.peek()) != closing:
-        if not char:
-            raise scanner.error(f"there is no closing {closing}; the file may be truncated")
-        if char == ",":
-            scanner.skip()
-        else:
-            yield
-    scanner.skip()
-
-
-def _report_array(scanner: Scanner, names: Names, keyed: list[Place]) -> None:
-    """Name the other readings too, because nothing in a file rules them out."""
-    message = f"reading the rows in `{format_path(names)}`; --rows selects others"
-    if keyed:
-        message += f", such as {format_places(keyed)}"
-    elif len(names) > 1 and not is_wrapper_name(names[-2]):
-        message += (
-            f", such as `{format_path(names[:-2])}` if `{format_path(names[-2:-1])}` is an id"
-        )
-    warn(scanner.name, message)
-
-
-def _refuse_choices(scanner: Scanner, places: list[Place]) -> InputError:
-    problem = f"it has several arrays or objects of rows: {format_places(places)}"
-    return InputError(scanner.name, None, f"{problem}; choose one with --rows PATH")
-
-
-def _refuse_large(too_large: InputError, places: list[Place]) -> InputError:
-    hint = "if it wraps the rows, name them with --rows PATH and their key with --key FIELD"
-    if not all(place.is_array for place in places):
-        hint = f"to stream its rows, name them with --rows PATH: {format_places(places)}"
-    return InputError(too_large.file, too_large.line, f"{too_large.problem}; {hint}")

@@ -127,7 +127,7 @@ def test_a_compressed_workbook_is_read() -> None:
 def test_a_zip_member_cannot_claim_a_higher_limit() -> None:
     packed = bytearray(build_zip(TEXT, zipfile.ZIP_BZIP2))
     struct.pack_into("<I", packed, packed.index(b"PK\x01\x02") + 20, 1 << 30)
-    with pytest.raises(InputError, match="larger than the archive"):
+    with pytest.raises(InputError, match="damaged"):
         read(bytes(packed))
 
 

@@ -137,10 +137,10 @@ def test_times_over_their_whole_range() -> None:
     assert {*nulls.values()} == {None}
 
 
-@pytest.mark.parametrize("is_sliced", [False, True])
-def test_int96_in_nested_columns_and_many_batches(monkeypatch: Any, is_sliced: bool) -> None:
+@pytest.mark.parametrize("is_dense", [False, True])
+def test_int96_in_nested_columns_and_many_batches(monkeypatch: Any, is_dense: bool) -> None:
     monkeypatch.setattr(parquet_files, "_BATCH_ROWS", 4)
-    if is_sliced:  # as for a batch with too many elements
+    if is_dense:  # so that the probe chooses smaller batches
         monkeypatch.setattr(sizes, "ELEMENT_BYTES", sizes.RECORD_MEMORY_BYTES_MAX // 40)
     moment = pyarrow.timestamp("us")
     kinds = {

@@ -100,6 +100,7 @@ def test_long_lines_keep_their_content_and_numbers() -> None:
     assert caught.value.line == 3
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_limit")
 @pytest.mark.parametrize("small_rows", [0, 100])
 @pytest.mark.parametrize("element", [0, [], {"a": 1}], ids=str)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from dynamo.toolkit.inputs.sizes import TextMeter, is_dense_row
+from dynamo.toolkit.inputs.sizes import TextMeter
 from dynamo.toolkit.inputs.source import ROW_CHARS_MAX, Source
 
 _ADDED_COLUMN = re.compile(r"(Attribute|Download) \d+ |Meta: ")
@@ -27,7 +27,7 @@ class PaddedSource(Source):
                 row = row if taken else TextMeter()
                 row.add(line)
                 taken.append(line)
-                if row.chars > ROW_CHARS_MAX or is_dense_row(row.chars, row.delimiters):
+                if row.chars > ROW_CHARS_MAX or row.is_dense:
                     return
                 yield line
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo.toolkit.inputs import sizes, source
+from dynamo.toolkit.inputs import json_files, sizes, source
 from dynamo_client import MSGPACK
 from dynamo_client.transfer.reader import ImportOptions, RowReader
 
@@ -38,6 +38,7 @@ def read(tmp_path: Path) -> Read:
 def small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source, "RECORD_CHARS_MAX", 300)
     monkeypatch.setattr(source, "PIECE_CHARS", 50)
+    monkeypatch.setattr(json_files, "BLOCK_CHARS", 1)
 
 
 @pytest.mark.parametrize(
@@ -95,12 +96,16 @@ def test_a_list_inside_a_row_is_only_a_choice(
 
 
 @pytest.mark.usefixtures("small_records")
-def test_large_documents(read: Read) -> None:
+def test_large_documents(read: Read, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = {f"c{number}": {"plan": "free"} for number in range(100)}
     with pytest.raises(InvalidRequest, match=r"--rows PATH: customers \(keyed"):
         read({"customers": rows})
     assert read({"customers": rows}, rows="customers") == rows
     assert read({"included": rows, "data": [HOME]}) == {"home": HOME}
+    monkeypatch.setattr("dynamo.toolkit.inputs.wrapped_rows._OUTLINED_VALUES", 50)
+    with pytest.raises(InvalidRequest, match="data, more; choose"):
+        read({"data": [HOME], "other": dict.fromkeys(rows, 0), "more": [HOME]})
+    monkeypatch.setattr("dynamo.toolkit.inputs.wrapped_rows._OUTLINED_VALUES", 1000)
     late = {"filler": [0] * 500, "staff": {"ada": {"rooms": [HOME]}, "bob": {"rooms": []}}}
     with pytest.raises(InvalidRequest, match=r"staff \(keyed"):
         read(late)
@@ -135,6 +140,7 @@ def test_a_warning_names_the_other_reading(read: Read, caplog: pytest.LogCapture
     ("document", "options", "problem"),
     [
         ({"c1": {"lines": [{}, HOME]}}, {"skip_invalid": True}, "c1.lines; choose"),
+        ({"a": [HOME], "b": [{"name": "no id"}, HOME]}, {}, "a, b; choose"),
         ({"data": [], "included": PLANS}, {}, r"included \(keyed by id\), data; choose"),
         ({"errors": {"name": {"text": 1}, "age": {"text": 2}}}, {}, "unknown fields"),
         ({"customers": PLANS}, {"rows": "custmers"}, "choices are customers"),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import InvalidRequest
-from dynamo.toolkit.inputs import source
+from dynamo.toolkit.inputs import json_files, source
 from dynamo_client import MSGPACK
 from dynamo_client.transfer.reader import ImportOptions, RowReader
 
@@ -97,6 +97,7 @@ def test_wrapper_beyond_the_record_limit_is_streamed(
 ) -> None:
     monkeypatch.setattr(source, "RECORD_CHARS_MAX", 200)
     monkeypatch.setattr(source, "PIECE_CHARS", piece_chars)
+    monkeypatch.setattr(json_files, "BLOCK_CHARS", piece_chars)
     rows = {str(id): {"id": id} for id in range(100)}
     document = {"n": 12345, "x": [-1.25e-10] * 99, "a": {"b": [*rows.values()]}, "end": True}
     assert read(document) == read(document, rows="a.b") == rows
