@@ -67,7 +67,7 @@ def find_places(document: Record, is_row: Callable[[Record], bool]) -> list[Plac
 
     def visit(names: Names, value: Any, is_row_value: bool, is_inside_row: bool) -> Iterator[Place]:
         if isinstance(value, list):
-            objects = [*islice((each for each in value if isinstance(each, dict)), _SAMPLED)]
+            objects = [*islice(filter(lambda each: isinstance(each, dict), value), _SAMPLED)]
             if any(map(is_row, objects)):
                 yield Place(names, Kind.ROWS, is_inside_row)
             elif not is_inside_row and (objects or not (value or _is_metadata(names))):
