@@ -149,7 +149,7 @@ def merge_guest_cart(cart: CartState, guest: CartState, guest_id: str, now_ms: i
     """
     suspects = guest.removed.keys() & cart.edits.keys()
     if suspects and (
-        withdrawn := suspects & {_derive_guest_id(guest_id, id) for id in guest.removed}
+        withdrawn := suspects & {derive_guest_id(guest_id, id) for id in guest.removed}
     ):
         cart = cart.without(withdrawn, now_ms)
     seen = expire_tombstones(cart, now_ms)
@@ -169,17 +169,17 @@ def build_withdrawal(cart_id: str, ids: Iterable[str], now_ms: int) -> CartState
 
     Across a partition, a merge can copy an edit that was removed. The next merge removes the copy.
     """
-    return CartState({}, {_derive_guest_id(cart_id, id): now_ms for id in ids})
+    return CartState({}, {derive_guest_id(cart_id, id): now_ms for id in ids})
 
 
 def _name_copy(target: CartState, guest_id: str, id: str, edit: LineEdit) -> str:
     """Return an edit's id in the target. It is no retry if another change has the id there."""
-    name = _derive_guest_id(guest_id, id)
+    name = derive_guest_id(guest_id, id)
     is_taken = not edit.is_same_request(target.edits.get(name, edit)._replace(is_set=edit.is_set))
     return hash_id(guest_id, id) if is_taken else name
 
 
-def _derive_guest_id(guest_id: str, id: str) -> str:
+def derive_guest_id(guest_id: str, id: str) -> str:
     if id.startswith(MERGE_AS_PREFIX):
         return id.removeprefix(MERGE_AS_PREFIX)
     return hash_id(guest_id, id)

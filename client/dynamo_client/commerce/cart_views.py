@@ -3,6 +3,9 @@
 Invariant: a change takes units only from the edits of its view, and from those that the same view
 has added. A quantity is therefore never assigned: a higher one adds the difference, and a lower one
 reduces or removes the edits that were shown.
+
+A view may be used again, as after a browser's Back button. Each time that it takes units away, it
+leaves a tombstone that says how many of the shown units it has kept, so that it can add them again.
 """
 
 import os
@@ -82,12 +85,15 @@ def build_quantity_change(
     shown = {id: edit for id, edit in seen._edits.items() if edit.product_id == product}
     prefix = hash_id(seen._nonce, product)
     added = {id: edit for id, edit in state.edits.items() if id.startswith(prefix)}
-    extra = max(quantity - seen.lines.get(product, 0), 0)
-    kept = _keep_oldest(select_effective(CartState(shown, {})), quantity)
+    cuts = [int(id.rpartition("=")[2]) for id in state.removed if id.startswith(f"{prefix}@")]
+    units = min([seen.lines.get(product, 0), *cuts])
+    extra = max(quantity - units, 0)
+    kept = _keep_oldest(select_effective(CartState(shown, {})), min(quantity, units))
     kept_extra = _keep_oldest(added, extra)
-    if missing := extra - sum(edit.quantity for edit in kept_extra.values()):
-        # A repeat has the same id, so it cannot restore units that were removed or moved since.
-        kept_extra.setdefault(f"{prefix}/{extra}", LineEdit(product, missing, False, now_ms))
+    if missing := extra - _count_units(kept_extra):
+        # A repeat has the same id, so it cannot restore units that another view has removed.
+        name = f"{prefix}/{len(cuts)}/{extra}"
+        kept_extra.setdefault(name, LineEdit(product, missing, False, now_ms))
     # An old edit that the state lacks may have been removed before its oldest tombstone.
     reduced = {
         id: edit
@@ -95,7 +101,13 @@ def build_quantity_change(
         if edit != shown[id] and (id in state.edits or edit.stamp_ms > now_ms - TOMBSTONE_TTL_MS)
     }
     removed = {*shown, *added}.difference(kept, kept_extra)
+    if quantity < units + _count_units(added):
+        removed.add(f"{prefix}@{len(cuts)}={min(quantity, units)}")
     return CartState(reduced | kept_extra, dict.fromkeys(removed, now_ms))
+
+
+def _count_units(edits: Edits) -> int:
+    return sum(edit.quantity for edit in edits.values())
 
 
 def _keep_oldest(edits: Edits, units: int) -> dict[str, LineEdit]:

@@ -26,7 +26,7 @@ from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common_
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ynamo_protos/shop/cart.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a dynamo_protos/shop/privacy.proto\"\xca\x01\n\x0eGetCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x16\n\x0erequire_quorum\x18\x02 \x01(\x08\x12\x1d\n\x15\x61llow_missing_replica\x18\x03 \x01(\x08\x12\x17\n\x0frequire_replica\x18\x04 \x01(\x08\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\x12\x19\n\x11require_all_views\x18\x06 \x01(\x08\x12\x15\n\rguest_cart_id\x18\x07 \x01(\t\"E\n\x10WatchCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"\x82\x01\n\x0e\x41\x64\x64ItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"T\n\x0f\x41\x64\x64ItemsRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x86\x01\n\x12SetQuantityRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"s\n\x11RemoveItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12%\n\x07\x64isplay\x18\x04 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"`\n\x14\x43learObservedRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x12\n\nomit_lines\x18\x04 \x01(\x08\"\xa7\x01\n\x11MergeCartsRequest\x12\x16\n\x0esource_cart_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x02 \x01(\t\x12\x12\n\nomit_lines\x18\x03 \x01(\x08\x12\x1c\n\x14require_all_replicas\x18\x04 \x01(\x08\x12\x10\n\x08until_ms\x18\x05 \x01(\x03\x12%\n\x07\x64isplay\x18\x06 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"\x17\n\x15GetQuorumStateRequest\" \n\x0bQuorumState\x12\x11\n\tis_silent\x18\x01 \x01(\x08\"|\n\x04\x43\x61rt\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0f\n\x07\x63ontext\x18\x03 \x01(\x0c\x12\x19\n\x11may_be_incomplete\x18\x04 \x01(\x08\x12\x19\n\x11has_unshown_lines\x18\x05 \x01(\x08*S\n\x0b\x43\x61rtDisplay\x12\x16\n\x12\x43\x41RT_DISPLAY_WHOLE\x10\x00\x12\x15\n\x11\x43\x41RT_DISPLAY_PART\x10\x01\x12\x15\n\x11\x43\x41RT_DISPLAY_NONE\x10\x02\x32\x8f\x05\n\x0b\x43\x61rtService\x12\x31\n\x07GetCart\x12\x17.shop.v1.GetCartRequest\x1a\r.shop.v1.Cart\x12\x31\n\x07\x41\x64\x64Item\x12\x17.shop.v1.AddItemRequest\x1a\r.shop.v1.Cart\x12\x33\n\x08\x41\x64\x64Items\x12\x18.shop.v1.AddItemsRequest\x1a\r.shop.v1.Cart\x12\x39\n\x0bSetQuantity\x12\x1b.shop.v1.SetQuantityRequest\x1a\r.shop.v1.Cart\x12\x37\n\nRemoveItem\x12\x1a.shop.v1.RemoveItemRequest\x1a\r.shop.v1.Cart\x12=\n\rClearObserved\x12\x1d.shop.v1.ClearObservedRequest\x1a\r.shop.v1.Cart\x12\x37\n\nMergeCarts\x12\x1a.shop.v1.MergeCartsRequest\x1a\r.shop.v1.Cart\x12\x35\n\tWatchCart\x12\x19.shop.v1.WatchCartRequest\x1a\r.shop.v1.Cart\x12\x46\n\x0eGetQuorumState\x12\x1e.shop.v1.GetQuorumStateRequest\x1a\x14.shop.v1.QuorumState\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0e\x43\x61rtOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1d\x64ynamo_protos/shop/cart.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a dynamo_protos/shop/privacy.proto\"\xca\x01\n\x0eGetCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x16\n\x0erequire_quorum\x18\x02 \x01(\x08\x12\x1d\n\x15\x61llow_missing_replica\x18\x03 \x01(\x08\x12\x17\n\x0frequire_replica\x18\x04 \x01(\x08\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\x12\x19\n\x11require_all_views\x18\x06 \x01(\x08\x12\x15\n\rguest_cart_id\x18\x07 \x01(\t\"E\n\x10WatchCartRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"\x82\x01\n\x0e\x41\x64\x64ItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"T\n\x0f\x41\x64\x64ItemsRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"?\n\tShownLine\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x10\n\x08quantity\x18\x03 \x01(\x05\"\xa9\x01\n\x12SetQuantityRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x10\n\x08quantity\x18\x03 \x01(\x05\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12%\n\x07\x64isplay\x18\x05 \x01(\x0e\x32\x14.shop.v1.CartDisplay\x12!\n\x05shown\x18\x06 \x01(\x0b\x32\x12.shop.v1.ShownLine\"\x96\x01\n\x11RemoveItemRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12%\n\x07\x64isplay\x18\x04 \x01(\x0e\x32\x14.shop.v1.CartDisplay\x12!\n\x05shown\x18\x05 \x01(\x0b\x32\x12.shop.v1.ShownLine\"`\n\x14\x43learObservedRequest\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63ontext\x18\x02 \x01(\x0c\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12\x12\n\nomit_lines\x18\x04 \x01(\x08\"\xa7\x01\n\x11MergeCartsRequest\x12\x16\n\x0esource_cart_id\x18\x01 \x01(\t\x12\x0f\n\x07\x63\x61rt_id\x18\x02 \x01(\t\x12\x12\n\nomit_lines\x18\x03 \x01(\x08\x12\x1c\n\x14require_all_replicas\x18\x04 \x01(\x08\x12\x10\n\x08until_ms\x18\x05 \x01(\x03\x12%\n\x07\x64isplay\x18\x06 \x01(\x0e\x32\x14.shop.v1.CartDisplay\"\x17\n\x15GetQuorumStateRequest\" \n\x0bQuorumState\x12\x11\n\tis_silent\x18\x01 \x01(\x08\"|\n\x04\x43\x61rt\x12\x0f\n\x07\x63\x61rt_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0f\n\x07\x63ontext\x18\x03 \x01(\x0c\x12\x19\n\x11may_be_incomplete\x18\x04 \x01(\x08\x12\x19\n\x11has_unshown_lines\x18\x05 \x01(\x08*S\n\x0b\x43\x61rtDisplay\x12\x16\n\x12\x43\x41RT_DISPLAY_WHOLE\x10\x00\x12\x15\n\x11\x43\x41RT_DISPLAY_PART\x10\x01\x12\x15\n\x11\x43\x41RT_DISPLAY_NONE\x10\x02\x32\x8f\x05\n\x0b\x43\x61rtService\x12\x31\n\x07GetCart\x12\x17.shop.v1.GetCartRequest\x1a\r.shop.v1.Cart\x12\x31\n\x07\x41\x64\x64Item\x12\x17.shop.v1.AddItemRequest\x1a\r.shop.v1.Cart\x12\x33\n\x08\x41\x64\x64Items\x12\x18.shop.v1.AddItemsRequest\x1a\r.shop.v1.Cart\x12\x39\n\x0bSetQuantity\x12\x1b.shop.v1.SetQuantityRequest\x1a\r.shop.v1.Cart\x12\x37\n\nRemoveItem\x12\x1a.shop.v1.RemoveItemRequest\x1a\r.shop.v1.Cart\x12=\n\rClearObserved\x12\x1d.shop.v1.ClearObservedRequest\x1a\r.shop.v1.Cart\x12\x37\n\nMergeCarts\x12\x1a.shop.v1.MergeCartsRequest\x1a\r.shop.v1.Cart\x12\x35\n\tWatchCart\x12\x19.shop.v1.WatchCartRequest\x1a\r.shop.v1.Cart\x12\x46\n\x0eGetQuorumState\x12\x1e.shop.v1.GetQuorumStateRequest\x1a\x14.shop.v1.QuorumState\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB+\n\x07shop.v1B\x0e\x43\x61rtOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,8 +34,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.cart_pb2
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\016CartOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_CARTDISPLAY']._serialized_start=1311
-  _globals['_CARTDISPLAY']._serialized_end=1394
+  _globals['_CARTDISPLAY']._serialized_start=1447
+  _globals['_CARTDISPLAY']._serialized_end=1530
   _globals['_GETCARTREQUEST']._serialized_start=110
   _globals['_GETCARTREQUEST']._serialized_end=312
   _globals['_WATCHCARTREQUEST']._serialized_start=314
@@ -44,20 +44,22 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ADDITEMREQUEST']._serialized_end=516
   _globals['_ADDITEMSREQUEST']._serialized_start=518
   _globals['_ADDITEMSREQUEST']._serialized_end=602
-  _globals['_SETQUANTITYREQUEST']._serialized_start=605
-  _globals['_SETQUANTITYREQUEST']._serialized_end=739
-  _globals['_REMOVEITEMREQUEST']._serialized_start=741
-  _globals['_REMOVEITEMREQUEST']._serialized_end=856
-  _globals['_CLEAROBSERVEDREQUEST']._serialized_start=858
-  _globals['_CLEAROBSERVEDREQUEST']._serialized_end=954
-  _globals['_MERGECARTSREQUEST']._serialized_start=957
-  _globals['_MERGECARTSREQUEST']._serialized_end=1124
-  _globals['_GETQUORUMSTATEREQUEST']._serialized_start=1126
-  _globals['_GETQUORUMSTATEREQUEST']._serialized_end=1149
-  _globals['_QUORUMSTATE']._serialized_start=1151
-  _globals['_QUORUMSTATE']._serialized_end=1183
-  _globals['_CART']._serialized_start=1185
-  _globals['_CART']._serialized_end=1309
-  _globals['_CARTSERVICE']._serialized_start=1397
-  _globals['_CARTSERVICE']._serialized_end=2052
+  _globals['_SHOWNLINE']._serialized_start=604
+  _globals['_SHOWNLINE']._serialized_end=667
+  _globals['_SETQUANTITYREQUEST']._serialized_start=670
+  _globals['_SETQUANTITYREQUEST']._serialized_end=839
+  _globals['_REMOVEITEMREQUEST']._serialized_start=842
+  _globals['_REMOVEITEMREQUEST']._serialized_end=992
+  _globals['_CLEAROBSERVEDREQUEST']._serialized_start=994
+  _globals['_CLEAROBSERVEDREQUEST']._serialized_end=1090
+  _globals['_MERGECARTSREQUEST']._serialized_start=1093
+  _globals['_MERGECARTSREQUEST']._serialized_end=1260
+  _globals['_GETQUORUMSTATEREQUEST']._serialized_start=1262
+  _globals['_GETQUORUMSTATEREQUEST']._serialized_end=1285
+  _globals['_QUORUMSTATE']._serialized_start=1287
+  _globals['_QUORUMSTATE']._serialized_end=1319
+  _globals['_CART']._serialized_start=1321
+  _globals['_CART']._serialized_end=1445
+  _globals['_CARTSERVICE']._serialized_start=1533
+  _globals['_CARTSERVICE']._serialized_end=2188
 # @@protoc_insertion_point(module_scope)

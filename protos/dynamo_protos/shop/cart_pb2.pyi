@@ -183,6 +183,36 @@ class AddItemsRequest(_message.Message):
 Global___AddItemsRequest: _TypeAlias = AddItemsRequest  # noqa: Y015
 
 @_typing.final
+class ShownLine(_message.Message):
+    """A line as a page showed it. A change with it affects only those units: others that were added since
+    stay, and those that were removed do not return.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CART_ID_FIELD_NUMBER: _builtins.int
+    CONTEXT_FIELD_NUMBER: _builtins.int
+    QUANTITY_FIELD_NUMBER: _builtins.int
+    cart_id: _builtins.str
+    """Cart.cart_id and Cart.context of an earlier response. That cart may have been merged since."""
+    context: _builtins.bytes
+    quantity: _builtins.int
+    def __init__(
+        self,
+        *,
+        cart_id: _builtins.str = ...,
+        context: _builtins.bytes = ...,
+        quantity: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "context", b"context", "quantity", b"quantity"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShownLine: _TypeAlias = ShownLine  # noqa: Y015
+
+@_typing.final
 class SetQuantityRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -191,6 +221,7 @@ class SetQuantityRequest(_message.Message):
     QUANTITY_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     DISPLAY_FIELD_NUMBER: _builtins.int
+    SHOWN_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     product_id: _builtins.str
     quantity: _builtins.int
@@ -198,6 +229,10 @@ class SetQuantityRequest(_message.Message):
     request_id: _builtins.str
     """As in AddItemRequest."""
     display: Global___CartDisplay.ValueType
+    @_builtins.property
+    def shown(self) -> Global___ShownLine:
+        """If unset, the quantity replaces all units that the cart has now."""
+
     def __init__(
         self,
         *,
@@ -206,10 +241,11 @@ class SetQuantityRequest(_message.Message):
         quantity: _builtins.int = ...,
         request_id: _builtins.str = ...,
         display: Global___CartDisplay.ValueType = ...,
+        shown: Global___ShownLine | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["shown", b"shown"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "quantity", b"quantity", "request_id", b"request_id", "shown", b"shown"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -223,11 +259,16 @@ class RemoveItemRequest(_message.Message):
     PRODUCT_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     DISPLAY_FIELD_NUMBER: _builtins.int
+    SHOWN_FIELD_NUMBER: _builtins.int
     cart_id: _builtins.str
     product_id: _builtins.str
     request_id: _builtins.str
     """As in AddItemRequest. A retry does not remove later additions."""
     display: Global___CartDisplay.ValueType
+    @_builtins.property
+    def shown(self) -> Global___ShownLine:
+        """As in SetQuantityRequest."""
+
     def __init__(
         self,
         *,
@@ -235,10 +276,11 @@ class RemoveItemRequest(_message.Message):
         product_id: _builtins.str = ...,
         request_id: _builtins.str = ...,
         display: Global___CartDisplay.ValueType = ...,
+        shown: Global___ShownLine | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["shown", b"shown"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cart_id", b"cart_id", "display", b"display", "product_id", b"product_id", "request_id", b"request_id", "shown", b"shown"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

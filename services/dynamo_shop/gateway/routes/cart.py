@@ -1,6 +1,7 @@
 """The caller's cart. A guest's is identified by a cookie and merged into the user's after login."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 from dynamo_protos.shop import cart_pb2
@@ -75,6 +76,8 @@ async def _replace_line(
 ) -> cart_pb2.Cart:
     """Change a line in all of the caller's carts, or fail: a merge would undo the change."""
     id = request.product_id
+    if request.HasField("shown"):
+        return await _replace_shown(visit, rpc, request)
     if visit.login_failure and all(
         id != line.product_id for line in (await visit.read_cart()).lines
     ):
@@ -91,6 +94,25 @@ async def _replace_line(
         )
         with after_first_write():
             await asyncio.gather(*(remove(cart_id=other) for other in visit.list_other_carts()))
+    return cart
+
+
+async def _replace_shown(
+    visit: Visit, rpc: str, request: cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest
+) -> cart_pb2.Cart:
+    """Change a line in the cart that has the units which a page showed."""
+    source = request.shown.cart_id
+    if visit.login_failure and source != visit.cart_id:
+        raise visit.login_failure
+    is_merged = not visit.user_id or await visit.drain_other_carts()
+    cart = await _change(visit, rpc, request)
+    if not is_merged and source in visit.list_other_carts():
+        # The merge has yet to bring those units. An increase was made above.
+        request.cart_id = source
+        request.display = cart_pb2.CART_DISPLAY_NONE
+        if getattr(request, "quantity", 0) < request.shown.quantity:
+            with after_first_write():
+                await visit.call(rpc, request)
     return cart
 
 
@@ -139,4 +161,8 @@ REMOVE_ITEM = _CartRoute(
     bind=_CHANGE,
     handler=_remove_item,
 )
+SHOW_CART = replace(GET_CART, hide=())
+SET_SHOWN_QUANTITY = replace(SET_QUANTITY, accept=("quantity", "shown"))
+REMOVE_SHOWN_ITEM = replace(REMOVE_ITEM, accept=("shown",))
+"""These three are for the cart's page, which knows what it has shown."""
 ROUTES = (GET_CART, ADD_ITEM, SET_QUANTITY, REMOVE_ITEM)

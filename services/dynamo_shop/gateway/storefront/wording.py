@@ -6,6 +6,7 @@ from dynamo_shop.gateway.errors import REGION_ISOLATED, HttpError
 
 NOTICES = {
     "added": "Added to your cart.",
+    "cart_changed": "Your cart has changed since that page was shown. Check it before you pay.",
     "saved": "Your changes are saved.",
     "removed": "Removed.",
     "registered": "Welcome! Your account is ready.",

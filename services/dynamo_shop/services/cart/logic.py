@@ -1,6 +1,7 @@
 """The cart service's requests, as changes of a cart. A retry finds its request id there."""
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from dynamo_client.commerce import cart_state
 from dynamo_client.commerce.cart_state import (
@@ -8,14 +9,20 @@ from dynamo_client.commerce.cart_state import (
     QUANTITY_MAX,
     CartState,
     LineEdit,
+    derive_guest_id,
     expire_tombstones,
+    hash_id,
     lines,
     list_products,
     prune_tombstones,
 )
+from dynamo_client.commerce.cart_views import Cart, build_quantity_change
 from dynamo_shop.domain.cart_contexts import decode_context, encode_context
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.library_errors import as_shop_errors
+
+_REDUCED = "reduced "
+"""With an edit's id, a tombstone which says that it has fewer units than its request had."""
 
 merge_guest_cart = as_shop_errors()(cart_state.merge_guest_cart)
 _enforce_limits = as_shop_errors()(cart_state.enforce_limits)
@@ -79,9 +86,43 @@ def remove_line(cart: CartState, product_id: str, request_id: str, now_ms: int) 
     return _enforce_limits(seen, seen.without([*seen.edit_ids(product_id), request_id], now_ms))
 
 
+class ShownLine(NamedTuple):
+    """See `ShownLine` in cart.proto."""
+
+    cart_id: str
+    context: bytes
+    quantity: int
+
+
+def change_shown_line(
+    cart: CartState, shown: ShownLine, product_id: str, quantity: int, request_id: str, now_ms: int
+) -> CartState:
+    """Change the units that a page showed to this quantity, as the library's carts do."""
+    if not 0 <= quantity <= QUANTITY_MAX or shown.quantity < 0:
+        raise InvalidArgument(
+            "quantity", f"quantity {quantity} is not within 0 to {QUANTITY_MAX:,}"
+        )
+    ids = decode_context(shown.context)
+    ids |= {derive_guest_id(shown.cart_id, id) for id in ids}
+    edits = {id: edit for id, edit in cart.edits.items() if id in ids}
+    page = hash_id(request_id, shown.context.hex())  # a form that is shown again keeps its key
+    view = Cart(shown.cart_id, {product_id: shown.quantity}, False, edits, page)
+    seen = expire_tombstones(cart, now_ms)
+    delta = build_quantity_change(seen, view, product_id, quantity, now_ms)
+    reduced = {_REDUCED + id: now_ms for id in delta.edits.keys() & edits.keys()}
+    after = seen.merge(delta).merge(CartState({}, reduced))
+    return cart if after == seen else _enforce_limits(seen, after)
+
+
 def context_of(cart: CartState) -> bytes:
-    """Encode the live edit ids. Must be deterministic: purchases are identified by it."""
-    return encode_context(cart.edits)
+    """Encode the live edit ids. Must be deterministic: purchases are identified by it.
+
+    A reduced edit keeps its id, so its quantity gets a name too.
+    """
+    reduced = [id for id in cart.edits if _REDUCED + id in cart.removed]
+    return encode_context(
+        [*cart.edits, *(hash_id(id, str(cart.edits[id].quantity)) for id in reduced)]
+    )
 
 
 def clear_observed(cart: CartState, context: bytes, request_id: str, now_ms: int) -> CartState:
@@ -104,7 +145,7 @@ def _is_applied(cart: CartState, request_id: str, requested: LineEdit | None) ->
     if requested is not None and not 1 <= requested.quantity <= QUANTITY_MAX:
         message = f"quantity {requested.quantity} is not within 1 to {QUANTITY_MAX:,}"
         raise InvalidArgument("quantity", message)
-    if request_id in cart.removed:
+    if request_id in cart.removed or _REDUCED + request_id in cart.removed:
         return True
     stored = cart.edits.get(request_id)
     if stored is not None and (requested is None or not stored.is_same_request(requested)):

@@ -23,8 +23,10 @@ from dynamo_shop.services.cart.documents import (
     build_draft,
 )
 from dynamo_shop.services.cart.logic import (
+    ShownLine,
     add_item,
     add_items,
+    change_shown_line,
     clear_observed,
     context_of,
     merge_guest_cart,
@@ -126,6 +128,8 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def SetQuantity(
         self, request: cart_pb2.SetQuantityRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
+        if request.HasField("shown"):
+            return await self._change_shown(request, request.quantity, timeout_ms)
         arguments = (request.product_id, request.quantity, request.request_id, self._wall_ms())
         return await self._change_line(
             request, lambda cart: set_quantity(cart, *arguments), timeout_ms
@@ -135,6 +139,8 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
     async def RemoveItem(
         self, request: cart_pb2.RemoveItemRequest, timeout_ms: float
     ) -> cart_pb2.Cart:
+        if request.HasField("shown"):
+            return await self._change_shown(request, 0, timeout_ms)
         arguments = (request.product_id, request.request_id, self._wall_ms())
         return await self._change_line(
             request, lambda cart: remove_line(cart, *arguments), timeout_ms
@@ -246,6 +252,18 @@ class CartService(cart_pb2_grpc.CartServiceServicer):
             marks = list_open_marks(guest.cart)
             draft = draft._replace(cart=inherit_mark(draft.cart, marks, self._wall_ms()))
         return draft
+
+    async def _change_shown(
+        self,
+        request: cart_pb2.SetQuantityRequest | cart_pb2.RemoveItemRequest,
+        quantity: int,
+        timeout_ms: float,
+    ) -> cart_pb2.Cart:
+        shown = ShownLine(request.shown.cart_id, request.shown.context, request.shown.quantity)
+        arguments = (shown, request.product_id, quantity, request.request_id, self._wall_ms())
+        return await self._change_line(
+            request, lambda cart: change_shown_line(cart, *arguments), timeout_ms
+        )
 
     async def _change_line(
         self, request: Request, change: Callable[[CartState], CartState], timeout_ms: float

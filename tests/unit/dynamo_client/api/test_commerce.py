@@ -63,6 +63,9 @@ def id(request: pytest.FixtureRequest) -> str:
         ([2, 2], 6),
         ([8, 6], 10),
         ([6, 8], 12),
+        ([8, 6, 8], 12),
+        ([2, 5], 9),
+        ([0, 3, 3], 7),
     ],
 )
 def test_a_quantity_changes_only_the_units_of_its_view(db, id, quantities, left) -> None:
@@ -81,7 +84,7 @@ def test_an_old_view_does_not_bring_a_removed_line_back(db, id, quantity) -> Non
     carts = db.carts()
     carts.add(id, "mug", 5, request_id="form")
     old = carts.get(id)
-    carts.set_quantity(id, "mug", 0, seen=old)
+    carts.set_quantity(id, "mug", 0, seen=carts.get(id))
     carts.set_quantity(id, "mug", quantity, seen=old)
     carts.add(id, "mug", 5, request_id="form")
     assert carts.get(id).lines == {}

@@ -1,4 +1,4 @@
-"""The customer buys the quantities that the cart's page shows."""
+"""The cart's page changes only the units that it showed, and the customer buys what it shows."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ async def test_every_button_saves_the_typed_quantities(tmp_path: Path) -> None:
         checkout = form | {"checkout": "yes"}
         await ann.post(action, checkout | enter_quantities(hat="2", mug="many"), 422)
         assert await read_cart(ann) == {"hat": 1, "mug": 1}
-        for mugs in (3, 1, 3):  # the same page again, as after the browser's Back button
+        for mugs in (3, 2, 3):  # the same page again, as after the browser's Back button
             await ann.post(action, checkout | enter_quantities(hat="2", mug=str(mugs)))
             assert (ann.url, await read_cart(ann)) == ("/checkout", {"hat": 2, "mug": mugs})
         await ann.post(action, form | enter_quantities(hat="4"))
@@ -44,3 +44,31 @@ async def test_a_domestic_shop_shows_the_subtotal_and_shortages(tmp_path: Path) 
         page = await ann.add_to_cart("mug", "101")
         assert "Subtotal $1,607.99" in page.text
         assert page.text.count("not enough in stock") == 1
+
+
+@pytest.mark.parametrize("signs_in", [False, True], ids=["guest", "merged since"])
+@pytest.mark.parametrize(("typed", "left"), [("5", 9), ("2", 6), ("7", 11), ("0", 4)])
+async def test_additions_from_another_device_stay(
+    tmp_path: Path, typed: str, left: int, signs_in: bool
+) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = Shopper(web)
+        await ann.add_to_cart("mug", "5")
+        page = await ann.open("/cart")
+        if signs_in:
+            await ann.register("ann")
+        await ann.add_to_cart("mug", "4")
+        for _ in range(2):  # a double click
+            ann.page = page
+            shown = await ann.submit("/cart", checkout="yes", **enter_quantities(mug=typed))
+            assert await read_cart(ann) == {"mug": left}
+            assert ("Your cart has changed" in shown.text) == (typed != "0")
+
+
+async def test_a_lower_quantity_restores_no_removed_line(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        ann = Shopper(web)
+        await ann.add_to_cart("mug", "5")
+        await ann.client.ok("DELETE", "/api/cart/items/mug")
+        await ann.submit("/cart", **enter_quantities(mug="2"))
+        assert await read_cart(ann) == {}

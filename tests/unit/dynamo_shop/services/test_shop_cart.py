@@ -17,7 +17,9 @@ from dynamo_client.commerce.cart_state import (
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.ids import ID_CHARS_MAX
 from dynamo_shop.services.cart.logic import (
+    ShownLine,
     add_item,
+    change_shown_line,
     clear_observed,
     context_of,
     merge_guest_cart,
@@ -206,3 +208,13 @@ def test_merge_skips_a_retry_but_not_another_change_with_its_id(quantity: int, t
     for _ in range(2):
         cart = merge_guest_cart(cart, guest, "guest", NOW_MS)
         assert lines(cart) == [("apple", total)]
+
+
+def test_a_reduced_addition_changes_the_context_and_is_still_a_retry() -> None:
+    cart = add_item(EMPTY, "mug", 5, "first", 0)
+    shown = ShownLine("ann", context_of(cart), 5)
+    reduced = change_shown_line(cart, shown, "mug", 2, "second", 1)
+    assert lines(reduced) == [("mug", 2)]
+    assert context_of(reduced) != context_of(cart)
+    assert add_item(reduced, "mug", 5, "first", 2) is reduced
+    assert lines(clear_observed(reduced, context_of(reduced), "bought", 3)) == []

@@ -2,6 +2,8 @@
 
 import asyncio
 import hashlib
+import re
+from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -12,7 +14,14 @@ from starlette.responses import Response
 from dynamo_protos.shop import cart_pb2, common_pb2
 from dynamo_shop.domain.money import as_message, from_message, total
 from dynamo_shop.gateway.errors import HttpError, invalid
-from dynamo_shop.gateway.routes.cart import ADD_ITEM, GET_CART, REMOVE_ITEM, SET_QUANTITY
+from dynamo_shop.gateway.routes.cart import (
+    ADD_ITEM,
+    GET_CART,
+    REMOVE_ITEM,
+    REMOVE_SHOWN_ITEM,
+    SET_SHOWN_QUANTITY,
+    SHOW_CART,
+)
 from dynamo_shop.gateway.routes.checkout import CREATE_QUOTE
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
@@ -32,10 +41,12 @@ from dynamo_shop.gateway.visit import SHOPPING_WAIT_S
 from dynamo_shop.runtime.traffic import Traffic
 from dynamo_shop.util.concurrency import split_batches
 
+_SHOWN_LINE = re.compile(r"(?<!\S)([0-9]{1,9}):(\S+)")
+
 
 async def show_cart(view: View) -> Response:
     """Only the cart service is essential here."""
-    cart = await view.run(GET_CART)
+    cart = await view.run(SHOW_CART)
     lines = cart.lines
     view.cart_units, ids = sum(line.quantity for line in lines), [line.product_id for line in lines]
     if not lines:
@@ -60,7 +71,11 @@ async def show_cart(view: View) -> Response:
         lines=lines,
         may_be_incomplete=cart.may_be_incomplete,
         fields={id: name_quantity_field(id) for id in ids},
-        shown=" ".join(f"{line.quantity}:{line.product_id}" for line in lines),
+        shown={
+            "shown": " ".join(f"{line.quantity}:{line.product_id}" for line in lines),
+            "cart": cart.cart_id,
+            "context": b64encode(cart.context).decode(),
+        },
         tiles=tiles,
         gone=gone,
         short=short or (),
@@ -119,22 +134,23 @@ async def add_item(view: View) -> Response:
 async def save_cart(view: View) -> Response:
     """Every button of the cart saves all typed quantities.
 
-    A field that the customer left alone does not undo a change from another tab, except that
-    "Check out" buys the page's quantity of each line that is still in the cart.
+    A field that the customer left alone writes nothing, and a typed quantity replaces only the
+    units that the page showed. "Check out" shows the cart again if it differs from the page.
     """
     form = view.form
-    shown = {id: units for units, _, id in (each.partition(":") for each in form["shown"].split())}
+    shown = {id: int(units) for units, id in _SHOWN_LINE.findall(form["shown"])}
     if form["remove"]:
         form[name_quantity_field(form["remove"])] = "0"
-    typed = parse_fields({name_quantity_field(id): form.parse_integer for id in shown})
-    lines = (await view.run(GET_CART)).lines if form["checkout"] else ()
-    stored = {line.product_id: line.quantity for line in lines}
-    view.visit.idempotency_key = None  # a key covers one change, and these are safe to repeat
+    fields = parse_fields({name_quantity_field(id): form.parse_integer for id in shown})
+    typed = {id: fields[name_quantity_field(id)] for id in shown}
     for id, units in shown.items():
-        quantity = typed[name := name_quantity_field(id)]
-        if str(quantity) != units or quantity != stored.get(id, quantity):
-            await _set_line(view, id, quantity, name)
+        if typed[id] != units:
+            line = {"cart_id": form["cart"], "context": form["context"], "quantity": units}
+            await _set_line(view, id, typed[id], name_quantity_field(id), shown=line)
     if form["checkout"] and any(typed.values()):
+        stored = {line.product_id: line.quantity for line in (await view.run(GET_CART)).lines}
+        if stored != {id: quantity for id, quantity in typed.items() if quantity}:
+            return view.redirect("/cart", "cart_changed")
         return view.redirect("/checkout")
     return view.redirect("/cart", "removed" if form["remove"] else "")
 
@@ -145,12 +161,12 @@ async def set_quantity(view: View) -> Response:
     return view.redirect("/cart")
 
 
-async def _set_line(view: View, product_id: str, quantity: int, field: str) -> None:
+async def _set_line(view: View, product_id: str, quantity: int, field: str, **more: object) -> None:
     try:
         if quantity:
-            await view.run(SET_QUANTITY, product_id=product_id, quantity=quantity)
+            await view.run(SET_SHOWN_QUANTITY, product_id=product_id, quantity=quantity, **more)
         else:
-            await view.run(REMOVE_ITEM, product_id=product_id)
+            await view.run(REMOVE_SHOWN_ITEM, product_id=product_id, **more)
     except HttpError as error:
         if "quantity" in error.fields:
             raise invalid({field: error.fields["quantity"]}) from None
