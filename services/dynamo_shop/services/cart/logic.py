@@ -1,5 +1,6 @@
 """The cart service's requests, as changes of a cart. A retry finds its request id there."""
 
+import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -21,10 +22,9 @@ from dynamo_shop.domain.cart_contexts import decode_context, encode_context
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.library_errors import as_shop_errors
 
-_REDUCED = "reduced "
-"""With an edit's id, a tombstone which says that it has fewer units than its request had."""
+_REDUCED = re.compile(r"reduced (\S+) ([1-9][0-9]{0,4})")
+"""The tombstone which says how many of its units an edit has left."""
 
-merge_guest_cart = as_shop_errors()(cart_state.merge_guest_cart)
 _enforce_limits = as_shop_errors()(cart_state.enforce_limits)
 
 
@@ -109,9 +109,39 @@ def change_shown_line(
     view = Cart(shown.cart_id, {product_id: shown.quantity}, False, edits, page)
     seen = expire_tombstones(cart, now_ms)
     delta = build_quantity_change(seen, view, product_id, quantity, now_ms)
-    reduced = {_REDUCED + id: now_ms for id in delta.edits.keys() & edits.keys()}
-    after = seen.merge(delta).merge(CartState({}, reduced))
+    reduced = {id: delta.edits[id].quantity for id in delta.edits.keys() & edits.keys()}
+    after = _reduce_edits(seen, reduced, now_ms).merge(delta)
     return cart if after == seen else _enforce_limits(seen, after)
+
+
+@as_shop_errors()
+def merge_guest_cart(cart: CartState, guest: CartState, guest_id: str, now_ms: int) -> CartState:
+    """Also reduce the copies that a merge across a partition made before the guest's reduction."""
+    merged = cart_state.merge_guest_cart(cart, guest, guest_id, now_ms)
+    copies = {derive_guest_id(guest_id, id): units for id, units in _list_reduced(guest).items()}
+    return _reduce_edits(merged, copies, now_ms)
+
+
+def _reduce_edits(cart: CartState, units: Mapping[str, int], now_ms: int) -> CartState:
+    """Return the cart with at most so many units in these edits; the same object if it has."""
+    edits = {
+        id: edit._replace(quantity=units[id])
+        for id, edit in cart.edits.items()
+        if edit.quantity > units.get(id, edit.quantity)
+    }
+    marks = {f"reduced {id} {units[id]}": now_ms for id in edits}
+    return cart.merge(CartState(edits, marks)) if edits else cart
+
+
+def _list_reduced(cart: CartState) -> dict[str, int]:
+    """Return the units that are left of each reduced edit."""
+    left: dict[str, int] = {}
+    for mark in cart.removed:
+        found = _REDUCED.fullmatch(mark)
+        if found:
+            id, units = found.groups()
+            left[id] = min(int(units), left.get(id, QUANTITY_MAX))
+    return left
 
 
 def context_of(cart: CartState) -> bytes:
@@ -119,7 +149,7 @@ def context_of(cart: CartState) -> bytes:
 
     A reduced edit keeps its id, so its quantity gets a name too.
     """
-    reduced = [id for id in cart.edits if _REDUCED + id in cart.removed]
+    reduced = _list_reduced(cart).keys() & cart.edits.keys()
     return encode_context(
         [*cart.edits, *(hash_id(id, str(cart.edits[id].quantity)) for id in reduced)]
     )
@@ -145,10 +175,11 @@ def _is_applied(cart: CartState, request_id: str, requested: LineEdit | None) ->
     if requested is not None and not 1 <= requested.quantity <= QUANTITY_MAX:
         message = f"quantity {requested.quantity} is not within 1 to {QUANTITY_MAX:,}"
         raise InvalidArgument("quantity", message)
-    if request_id in cart.removed or _REDUCED + request_id in cart.removed:
+    if request_id in cart.removed:
         return True
     stored = cart.edits.get(request_id)
-    if stored is not None and (requested is None or not stored.is_same_request(requested)):
+    is_other = stored is not None and (requested is None or not stored.is_same_request(requested))
+    if is_other and request_id not in _list_reduced(cart):
         message = f"request id {request_id!r} was used for another change; use a new id"
         raise InvalidArgument("request_id", message)
     return stored is not None
