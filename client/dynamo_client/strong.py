@@ -35,10 +35,11 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo.protocol import V_KEEP_EXPIRY
+from dynamo.records.record import operation_stamp
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.strong.increments import TTL_WITHOUT_CREATION
 from dynamo.strong.integers import is_int64
-from dynamo.strong.register import Verdict
+from dynamo.strong.register import Verdict, list_puts
 from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
@@ -58,8 +59,8 @@ from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.coordinated import CoordinatedCall, FirstAttempt
 from dynamo_client._requests.expiry import (
     build_unread_error,
+    read_register,
     read_register_expiry,
-    read_register_stamp,
 )
 from dynamo_client._requests.handles import REMOVED, ItemLocation, RangeSelection, TableHandle
 from dynamo_client._requests.increment_fallback import IncrementStep
@@ -1205,10 +1206,11 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if not renewal.may_be_own(expiry_ms):
             return None
         key = item_key(place.partition, place.table.id, place.key, place.sort_key)
-        left_ms = self._operations.left_ms(deadline_ms)
-        stamp = await read_register_stamp(router, place.table, key, item.version, left_ms)
-        if stamp is None:  # the item has changed, so the write will meet a conflict
+        until_ms = router.calls.now_ms() + self._operations.left_ms(deadline_ms)
+        register = await read_register(router, place.table, key, item.version, expiry_ms, until_ms)
+        if register is None:  # the item has changed, so the write will meet a conflict
             return _KEEP_IF_SUPPORTED
+        stamp = max((operation_stamp(id) for id, _ in list_puts(register)), default=0)
         if not stamp:
             raise InvalidRequest(
                 f"this item of {self.name} may have a TTL of its own, because no put wrote it; "

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from dynamo_client import connect, sync, sync_backups
 from dynamo_client._cluster.clock import FUTURE_MS
+from dynamo_client._requests import expiry
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_node import ThreadedCluster
 
@@ -101,6 +102,30 @@ def test_an_earlier_ttl_of_the_table_is_not_an_items_own(
                 each.update(key, lambda _: 1)
                 lives[key] = round((each.expires_at(key) - datetime.now(UTC)) / timedelta(hours=1))
             assert lives == {"cart": 720, "early code": 0, "late code": 1}
+
+
+def test_a_restored_strong_item_can_be_updated(db: sync.Database, tmp_path: Path) -> None:
+    db.strong("strong").put("saved code", 0, ttl="5m")
+    sync_backups.snapshot(db, tmp_path / "snapshot")
+    sync_backups.restore_table(db, tmp_path / "snapshot", "strong", as_table="copy")
+    table = db.strong("copy")
+    before = table.expires_at("saved code")
+    assert table.update("saved code", lambda count: count + 1).expires_at == before
+
+
+def test_distant_owners_have_the_whole_timeout_to_answer(
+    db: sync.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_state = expiry._read_state
+
+    async def read_late(router: Any, peer: Any, key: bytes, deadline_ms: float) -> Any:
+        is_in_time = deadline_ms - router.calls.now_ms() > 12_000
+        return await read_state(router, peer, key, deadline_ms) if is_in_time else None
+
+    monkeypatch.setattr(expiry, "_read_state", read_late)
+    table = db.strong("strong")
+    table.put("distant", 0, ttl="5m")
+    assert table.update("distant", lambda count: count + 1, timeout_ms=20_000).value == 1
 
 
 def test_an_update_does_not_guess_whose_ttl_a_counter_has(db: sync.Database) -> None:

@@ -1,7 +1,8 @@
 """Read a strong item's expiry or time of writing from its replicas (design/records.md#expiry)."""
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
 from dynamo.messages.strong import (
@@ -14,12 +15,11 @@ from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.protocol import V_REGISTER_QUERIES
 from dynamo.records.expiry_times import NEVER
-from dynamo.records.record import operation_stamp
 from dynamo.strong.acceptor import NO_BALLOT
-from dynamo.strong.register import EMPTY, decode_register, list_puts
+from dynamo.strong.register import Register, decode_register
 from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
-from dynamo_client._cluster.router import Router, pick_available
+from dynamo_client._cluster.router import Router
 
 
 async def read_register_expiry(
@@ -32,51 +32,61 @@ async def read_register_expiry(
     table, partition = router.view.table_by_id(table.id), partition_of_key(key)
     quorum = router.view.rings.quorum(partition, table, table.serving, table.r)
     answers: dict[NodeId, AcceptorStateResponse] = {}
-
-    async def ask(peer: Peer) -> None:
-        with suppress(Unavailable):
-            if state := await _read_state(router, peer, key, deadline_ms):
-                answers[peer.node] = state
-
-    requests = [asyncio.create_task(ask(peer)) for peer in router.owners(partition, table.serving)]
-    try:
-        for request in asyncio.as_completed(requests):
-            await request
+    async with aclosing(_read_states(router, table, key, deadline_ms)) as states:
+        async for node, state in states:
+            answers[node] = state
             if quorum.is_met(answers):
                 newest = max(answers.values(), key=lambda answer: answer.ballot)
                 register = decode_register(newest.value or b"")
                 is_same = 0 < register.version <= version  # a rewind raises the reported one
                 return (register.expires_ms or NEVER) if is_same else None
-        return None
+    return None
+
+
+async def read_register(
+    router: Router,
+    table: TableConfig,
+    key: ItemKey,
+    version: int,
+    expiry_ms: int,
+    deadline_ms: float,
+) -> Register | None:
+    """Return the register from the first owner that has the write of this version and expiry.
+
+    Return None if the item has a later version. Raises Unavailable.
+    """
+    async with aclosing(_read_states(router, table, key, deadline_ms)) as states:
+        async for _, state in states:
+            register = decode_register(state.value or b"")
+            if register.changes > version:
+                return None
+            # After a rewind, the stored version is below the reported one until the next write.
+            if register.version == version or register.expires_ms == expiry_ms:
+                return register
+    raise build_unread_error()
+
+
+async def _read_states(
+    router: Router, table: TableConfig, key: ItemKey, deadline_ms: float
+) -> AsyncGenerator[tuple[NodeId, AcceptorStateResponse]]:
+    """Ask all owners at once, so that a silent one delays nothing, and yield their answers."""
+
+    async def ask(peer: Peer) -> tuple[NodeId, AcceptorStateResponse | None]:
+        with suppress(Unavailable):
+            return peer.node, await _read_state(router, peer, key, deadline_ms)
+        return peer.node, None
+
+    owners = router.owners(partition_of_key(key), table.serving)
+    requests = [asyncio.create_task(ask(peer)) for peer in owners]
+    try:
+        for request in asyncio.as_completed(requests):
+            node, state = await request
+            if state is not None:
+                yield node, state
     finally:
         for task in requests:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
-
-
-async def read_register_stamp(
-    router: Router, table: TableConfig, key: ItemKey, version: int, left_ms: float
-) -> int | None:
-    """Return the stamp of the last put up to this version, or 0 if there is none.
-
-    Return None if the item has a later version. Raises Unavailable.
-    """
-    owners = [*router.coordinators(table, partition_of_key(key))]
-    step_ms = left_ms / (2 * len(owners) or 1)  # silent owners must leave time for the write
-    while owners:
-        now_ms = router.calls.now_ms()
-        peer = pick_available(owners, (), now_ms, to_write=True) or owners[0]
-        owners.remove(peer)
-        with suppress(DynamoError):
-            state = await _read_state(router, peer, key, now_ms + step_ms)
-            register = decode_register(state.value or b"") if state else EMPTY
-            known = max(register.changes, router.view.rewinds.find_floor(key))
-            if known > version:
-                return None
-            if known == version and register.payload is not None:
-                puts = [(made, operation_stamp(id)) for id, made in list_puts(register)]
-                return max(puts, default=(0, 0))[1]
-    raise build_unread_error()
 
 
 async def _read_state(
