@@ -1211,12 +1211,16 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if register is None:  # the item has changed, so the write will meet a conflict
             return _KEEP_IF_SUPPORTED
         stamp = max((operation_stamp(id) for id, _ in list_puts(register)), default=0)
+        # A caller's touch or increment replaces the receipt of its put, and has a later stamp.
+        known = stamp or register.newest_stamp
+        if known and not renewal.is_own(expiry_ms, known):
+            return None
         if not stamp:
             raise InvalidRequest(
-                f"this item of {self.name} may have a TTL of its own, because no put wrote it; "
-                f'pass ttl="keep", or ttl="{place.table.ttl}" to renew it'
+                f"this item of {self.name} may have a TTL of its own, but does not show when it "
+                f'was set; pass ttl="keep", or ttl="{place.table.ttl}" to renew it'
             )
-        return _KEEP_IF_SUPPORTED if renewal.is_own(expiry_ms, stamp) else None
+        return _KEEP_IF_SUPPORTED
 
     def _may_keep_expiry(self, place: ItemLocation) -> bool:
         """Return False if an owner is known to refuse it, which saves the refused request."""

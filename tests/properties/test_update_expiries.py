@@ -76,6 +76,21 @@ def test_an_aged_item_starts_the_ttl_again(
     assert table.expires_at("aged") > before
 
 
+@pytest.mark.parametrize("call", ["touch", "get_and_touch", "increment"])
+def test_an_aged_strong_item_is_renewed_after_other_calls(
+    db: sync.Database, call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = db.strong("strong")
+    table.put(call, 0)
+    getattr(table, call)(call)
+    before = table.expires_at(call)
+    later_ms = db.time_ms() + 11 * 3_600_000
+    monkeypatch.setattr(TtlRenewal, "_read_time_ms", lambda _: later_ms)
+    wait_for_time(db, db.time_ms() + 5)
+    table.update(call, lambda _: 1)
+    assert table.expires_at(call) > before
+
+
 def wait_for_time(db: sync.Database, time_ms: int) -> None:
     while db.time_ms() < time_ms:
         time.sleep(0.01)
