@@ -7,7 +7,9 @@ global variables that it names. Global functions, classes and modules count by n
 
 import dis
 from collections.abc import Sequence
+from datetime import tzinfo
 from functools import lru_cache, partial
+from logging import Logger
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -49,8 +51,10 @@ def _describe(value: Any) -> object:
         return _describe(value.__func__), _describe(value.__self__)
     if isinstance(value, BuiltinFunctionType) and not isinstance(value.__self__, ModuleType):
         return value.__name__, _describe(value.__self__)
-    if isinstance(value, Keep | Delete | slice) or value is ...:
+    if isinstance(value, Keep | Delete | slice | tzinfo) or value is ...:
         return repr(value)
+    if isinstance(value, Logger):
+        return value.name
     return value.__name__ if isinstance(value, _NAMED) else describe_value(value, is_exact=False)
 
 

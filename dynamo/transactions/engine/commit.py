@@ -120,7 +120,10 @@ async def run_transaction(
     is_same = fingerprint in (request.fingerprint, _NO_FINGERPRINT)
     if is_same and committed_ms >= _find_newest_creation_ms(items):
         return None
-    raise TokenMismatch("the token was used for another transaction; choose a new token")
+    raise TokenMismatch(
+        "a transaction with this token has committed, and its request was different; choose a new "
+        "token only if this is not a retry of it"
+    )
 
 
 def _find_newest_creation_ms(items: Sequence[ItemLocation]) -> int:

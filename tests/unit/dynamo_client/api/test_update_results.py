@@ -1,6 +1,8 @@
 """What an update function returns, and which transactions a token stands for."""
 
+import logging
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
@@ -126,6 +128,18 @@ def test_a_token_stands_for_one_request(
     with pytest.raises(TokenMismatch):
         write("shipped")
     assert orders.get(key) == {"state": "paid"}
+
+
+def test_a_function_may_log_and_read_the_clock(db: sync.Database, key: str) -> None:
+    log = logging.getLogger(key)
+
+    def pay(_: Any) -> Any:
+        log.debug("paying")
+        return {"paid": datetime.now(UTC).isoformat()}
+
+    actions = [Action(db.transactions.table("orders"), key, pay)]
+    assert db.transactions.write(actions, token=key) is not None
+    assert db.transactions.write(actions, token=key) is None
 
 
 def test_a_function_of_an_opaque_object_needs_a_fingerprint(db: sync.Database, key: str) -> None:
