@@ -11,12 +11,16 @@ class Keep:
     def __repr__(self) -> str:
         return "KEEP"
 
+    __reduce__ = __repr__  # the name of the constant
+
 
 class Delete:
     """The type of DELETE, which deletes the item."""
 
     def __repr__(self) -> str:
         return "DELETE"
+
+    __reduce__ = __repr__  # the name of the constant
 
 
 KEEP: Final = Keep()

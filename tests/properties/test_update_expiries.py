@@ -167,3 +167,20 @@ def test_a_change_does_not_shorten_a_documents_life(db: sync.Database, ttl: str)
     before = table.expires_at(ttl)
     table.counter(ttl).add()
     assert table.expires_at(ttl) == before
+
+
+@pytest.mark.parametrize("rule", ["siblings", "lww", "strong"])
+def test_a_restored_table_still_tells_its_ttl_from_an_items_own(rule: str, tmp_path: Path) -> None:
+    with ThreadedCluster(1) as cluster, sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+        db.create_table("saved", conflict_rule=rule, ttl="30d")
+        open_table(db, "saved", rule).put("cart", 0)
+        open_table(db, "saved", rule).put("invitation", 0, ttl="12d")
+        cluster.advance_clock("10d")
+        sync_backups.snapshot(db, tmp_path / "snapshot")
+        sync_backups.restore_table(db, tmp_path / "snapshot", "saved", as_table="copy")
+        table = open_table(db, "copy", rule)
+        days = {}
+        for key in ("cart", "invitation"):
+            table.update(key, lambda _: 1)
+            days[key] = round((table.expires_at(key).timestamp() - db.time_ms() / 1000) / 86_400)
+        assert days == {"cart": 30, "invitation": 2}

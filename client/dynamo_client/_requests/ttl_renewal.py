@@ -9,6 +9,7 @@ expiry, is compared with the TTL that the table had at that write.
 See design/records.md#expiry.
 """
 
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dynamo.model.hlc import LOGICAL_BITS
@@ -41,17 +42,21 @@ class TtlRenewal(NamedTuple):
         return _is_short(expiry_ms, self._read_time_ms(), self.table.ttl_ms)
 
     def is_own(self, expiry_ms: int, stamp: int) -> bool:
-        """Return whether the write with this stamp gave the item less than the table's TTL."""
-        written_ms = stamp >> LOGICAL_BITS
-        ttl_ms = self.table.ttl_ms
-        for until_ms, former_ms in self.table.former_ttls:
-            if written_ms < until_ms + FUTURE_MS:  # a node hears of a change a little later
-                ttl_ms = min(ttl_ms, former_ms)
-                break
-        return _is_short(expiry_ms, written_ms, ttl_ms)
+        return has_own_ttl(expiry_ms, stamp, self.table.ttl_ms, self.table.former_ttls)
 
     def _read_time_ms(self) -> int:
         return self.router.clock.wall_ms(self.router.calls.now_ms())
+
+
+def has_own_ttl(
+    expiry_ms: int, stamp: int, ttl_ms: int, former_ttls: Iterable[Sequence[int]]
+) -> bool:
+    """Return whether the write with this stamp gave the item less than the table's TTL."""
+    written_ms = stamp >> LOGICAL_BITS
+    for until_ms, former_ms in former_ttls:
+        if written_ms < until_ms + FUTURE_MS:  # a node hears of a change a little later
+            return _is_short(expiry_ms, written_ms, min(ttl_ms, former_ms))
+    return _is_short(expiry_ms, written_ms, ttl_ms)
 
 
 def _is_short(expiry_ms: int, written_ms: int, ttl_ms: int) -> bool:

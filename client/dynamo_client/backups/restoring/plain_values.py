@@ -17,6 +17,7 @@ from dynamo_client.backups.restoring.expired_items import (
     has_expired_value,
     read_values,
 )
+from dynamo_client.backups.restoring.restored_ttls import had_own_ttl
 from dynamo_client.backups.sources import Source
 from dynamo_client.codecs import RAW
 from dynamo_client.database import Database
@@ -42,6 +43,9 @@ class SavedValues:
         self._taken_ms = find_taken_ms(source.manifest, read_clock_ms(db))
         self.expired = 0
         """The items that have lost a value since the backup."""
+        self._table = table
+        self.own_until_ms = 0
+        """The latest expiry of an item that had a TTL of its own."""
 
     async def read(self) -> AsyncIterator[list[Row]]:
         size = max(4 * BATCH_ROWS, CONCURRENT_ROWS * len(self._source.manifest.tables))
@@ -59,6 +63,9 @@ class SavedValues:
         if has_expired_value(values, now_ms):
             self.expired += 1
             values = read_values(record, self._rule, now_ms)
+        expiry_ms = max(values.expiries_ms, default=0)
+        if expiry_ms > self.own_until_ms and had_own_ttl(self._table, record, expiry_ms):
+            self.own_until_ms = expiry_ms
         return Row(key, sort_key, *values)
 
 

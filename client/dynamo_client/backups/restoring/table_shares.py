@@ -13,6 +13,7 @@ from dynamo_client.backups.restoring.committed_items import BATCH_RECORDS, Batch
 from dynamo_client.backups.restoring.expired_items import is_expired_item
 from dynamo_client.backups.restoring.loader import Target, write_items
 from dynamo_client.backups.restoring.plain_values import SavedValues, copy_values
+from dynamo_client.backups.restoring.restored_ttls import record_restore
 from dynamo_client.backups.sources import ShareJob, Source
 from dynamo_client.database import Database
 
@@ -28,7 +29,11 @@ async def copy_plain_table(
 ) -> int:
     """Return the number of expired items. Raises DynamoError."""
     copy = partial(_copy_values, table, ignore_ttl, is_empty)
-    return sum(await _run(target, source, copy, report))
+    started_ms = target.db.time_ms()
+    expired, own_until_ms = zip(*await _run(target, source, copy, report), strict=True)
+    if not ignore_ttl:
+        await record_restore(target.db, table["name"], started_ms, max(own_until_ms))
+    return sum(expired)
 
 
 async def copy_transactional_table(
@@ -94,10 +99,10 @@ async def _copy_values(
     db: Database,
     share: Source,
     report: Report,
-) -> int:
+) -> tuple[int, int]:
     values = SavedValues(db, share, table, ignore_ttl)
     await copy_values(db, values, table, is_empty, report)
-    return values.expired
+    return values.expired, values.own_until_ms
 
 
 async def _copy_settled(

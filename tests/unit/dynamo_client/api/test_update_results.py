@@ -104,12 +104,22 @@ def set_field(state: str, _: Any) -> Any:
     return {"state": state}
 
 
+def build_order(depth: int = 1) -> Any:
+    return build_order(depth - 1) if depth else {"state": STATE}
+
+
+class Request:
+    state = "paid"
+
+
 BUILD = {
     "closure": lambda state: lambda _: {"state": state},
     "default": lambda state: lambda _, order={"state": state}: order,
     "partial": lambda state: partial(set_field, state),
     "code": {"paid": lambda _: {"state": "paid"}, "shipped": lambda _: {"state": "shipped"}}.get,
     "global": lambda _state: lambda _: {"state": STATE},
+    "helper": lambda _state: lambda _: build_order(),
+    "class": lambda _state: lambda _: {"state": Request.state},
 }
 
 
@@ -121,6 +131,7 @@ def test_a_token_stands_for_one_request(
 
     def write(state: str, item: str = key) -> Any:
         monkeypatch.setitem(globals(), "STATE", state)
+        monkeypatch.setattr(Request, "state", state)
         return db.transactions.write([Action(orders, item, BUILD[way](state))], token=key)
 
     assert write("paid") is not None

@@ -201,8 +201,11 @@ def test_exports_match_the_asyncio_client() -> None:
         if name not in (
             "connect",
             "BatchWriter",
+            "Carts",
+            "Catalog",
             "Client",
             "Lock",
+            "Logins",
             "Security",
             "TableMapping",
             *own,
