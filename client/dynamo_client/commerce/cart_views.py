@@ -2,14 +2,16 @@
 
 Invariant: a change takes units only from the edits of its view, and from those that the same view
 has added. A quantity is therefore never assigned: a higher one adds the difference, and a lower one
-reduces or removes the edits that were shown.
+reduces or removes the edits that were shown. The cart records what each view has asked for, so that
+a repeat does not add the difference again after another change has removed it.
 """
 
 import os
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -30,6 +32,8 @@ type Edits = Mapping[str, LineEdit]
 type _Text = Annotated[str, Meta(max_length=255)]
 type _Edit = tuple[_Text, Annotated[int, Meta(ge=1, le=QUANTITY_MAX)], bool, int]
 type _View = tuple[str, _Text, Annotated[dict[_Text, _Edit], Meta(max_length=3 * EDITS_MAX)]]
+
+_REQUEST = re.compile(r"#([0-9]+)\+([0-9]+)")
 
 
 @dataclass(frozen=True)
@@ -85,8 +89,10 @@ def build_quantity_change(
     extra = max(quantity - seen.lines.get(product, 0), 0)
     kept = _keep_oldest(select_effective(CartState(shown, {})), quantity)
     kept_extra = _keep_oldest(added, extra)
-    if missing := extra - sum(edit.quantity for edit in kept_extra.values()):
-        number = sum(id.startswith(prefix) for id in (*state.edits, *state.removed))
+    last = _find_last_request(state, prefix)
+    missing = extra - max(last.extra, sum(edit.quantity for edit in added.values()))
+    if missing > 0:
+        number = sum(id.startswith(f"{prefix}/") for id in (*state.edits, *state.removed))
         kept_extra[f"{prefix}/{number}"] = LineEdit(product, missing, False, now_ms)
     # An old edit that the state lacks may have been removed before its oldest tombstone.
     reduced = {
@@ -95,7 +101,25 @@ def build_quantity_change(
         if edit != shown[id] and (id in state.edits or edit.stamp_ms > now_ms - TOMBSTONE_TTL_MS)
     }
     removed = {*shown, *added}.difference(kept, kept_extra)
+    if extra != last.extra:
+        last = _Request(last.number + 1, extra)
+    if last.number:
+        removed.add(f"{prefix}#{last.number}+{last.extra}")
     return CartState(reduced | kept_extra, dict.fromkeys(removed, now_ms))
+
+
+class _Request(NamedTuple):
+    """How many units a view has asked for beyond those that it shows. A tombstone records it."""
+
+    number: int
+    extra: int
+
+
+def _find_last_request(state: CartState, prefix: str) -> _Request:
+    """Of concurrent requests the smaller counts, as it does for the edit that they share."""
+    matches = [_REQUEST.fullmatch(id, len(prefix)) for id in state.removed if id.startswith(prefix)]
+    requests = [_Request(int(match[1]), int(match[2])) for match in matches if match]
+    return max(requests, key=lambda each: (each.number, -each.extra), default=_Request(0, 0))
 
 
 def _keep_oldest(edits: Edits, units: int) -> dict[str, LineEdit]:

@@ -63,6 +63,7 @@ def id(request: pytest.FixtureRequest) -> str:
         ([2, 2], 6),
         ([8, 6], 10),
         ([6, 8], 12),
+        ([7, 5, 7], 11),
     ],
 )
 def test_a_quantity_changes_only_the_units_of_its_view(db, id, quantities, left) -> None:
@@ -85,6 +86,24 @@ def test_an_old_view_does_not_bring_a_removed_line_back(db, id, quantity) -> Non
     carts.set_quantity(id, "mug", quantity, seen=old)
     carts.add(id, "mug", 5, request_id="form")
     assert carts.get(id).lines == {}
+
+
+@pytest.mark.parametrize("removal", ["clear", "merge", "reduce"])
+def test_a_repeated_increase_does_not_bring_removed_units_back(db, id, removal) -> None:
+    carts = db.carts()
+    carts.add(id, "mug", 5)
+    old = carts.get(id)
+    new = carts.set_quantity(id, "mug", 7, seen=old)
+    left = 0
+    if removal == "clear":
+        carts.clear(id, seen=new)
+    elif removal == "merge":
+        carts.merge(id, into=f"user {id}")
+    else:
+        left = carts.set_quantity(id, "mug", 6, seen=new).lines["mug"]
+    assert carts.set_quantity(id, "mug", 7, seen=old).lines.get("mug", 0) == left
+    carts.set_quantity(id, "mug", 8, seen=old)
+    assert carts.get(id).lines == {"mug": left + 1}
 
 
 def test_a_merge_moves_lines_once_and_a_clear_keeps_later_ones(db, id) -> None:
