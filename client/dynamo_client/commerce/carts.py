@@ -24,7 +24,13 @@ from dynamo_client.commerce.cart_state import (
     merge_parts,
 )
 from dynamo_client.commerce.cart_views import Cart, build_quantity_change, parse_seen, show_cart
-from dynamo_client.commerce.tables import OwnTable, Resolve, check_text, require_overlap
+from dynamo_client.commerce.tables import (
+    ID_BYTES_MAX,
+    OwnTable,
+    Resolve,
+    check_text,
+    require_overlap,
+)
 from dynamo_client.table import Table
 
 PRODUCT_BYTES_MAX = 128
@@ -71,8 +77,12 @@ class Carts:
           the same arguments then adds nothing, even after OutcomeUnknown.
         """
         _check_line(product, quantity, quantity_min=1)
+        _check_id(id)
+        if request_id is None:
+            request_id = os.urandom(16).hex()
+        check_text("request_id", request_id, ID_BYTES_MAX)
         table, now_ms = await self._open(strict=False)
-        name = hash_id(request_id or os.urandom(16).hex(), f"{product}/{quantity}")
+        name = hash_id(request_id, f"{product}/{quantity}")
         delta = CartState({name: LineEdit(product, quantity, False, now_ms)}, {})
         try:
             await add_delta(table.map(id), delta)
@@ -149,6 +159,7 @@ class Carts:
 
 
 async def _read(table: Table[Any], id: str) -> _Read:
+    _check_id(id)
     item = await table.get(id)
     parts = decode_parts(item.get({}))
     return _Read(merge_parts(parts), item.partial, needs_compaction(parts))
@@ -160,6 +171,10 @@ async def _write(table: Table[Any], id: str, delta: CartState, read: _Read, now_
             await compact(table.map(id), now_ms)
     if delta.edits or delta.removed:
         await add_delta(table.map(id), delta)
+
+
+def _check_id(id: object) -> None:
+    check_text("a cart's id", id, ID_BYTES_MAX)
 
 
 def _check_line(product: object, quantity: object, *, quantity_min: int) -> None:

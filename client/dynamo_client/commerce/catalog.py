@@ -22,14 +22,13 @@ from dynamo_client.commerce.listings import (
     merge_products,
     name_listing,
 )
-from dynamo_client.commerce.tables import OwnTable, Resolve, check_text
+from dynamo_client.commerce.tables import ID_BYTES_MAX, OwnTable, Resolve, check_text
 from dynamo_client.database import Database
 from dynamo_client.item import Entry, Item, copy_partial
 from dynamo_client.table import Table
 from dynamo_client.transactions.conversion import Conversion
 
 PAGE_PRODUCTS_MAX = 500
-ID_BYTES_MAX = 1024
 PRODUCTS_PER_WRITE = 100
 """Raising it loads a catalog in fewer round trips, with larger requests."""
 ROWS_PER_WRITE = 1000

@@ -14,6 +14,8 @@ from dynamo_client.database import Database
 type Resolve = Callable[[], Awaitable[Database]]
 """Returns the caller's open connection."""
 
+ID_BYTES_MAX = 1024
+
 
 class OwnTable(NamedTuple):
     """A table's name, and the settings with which it is created."""

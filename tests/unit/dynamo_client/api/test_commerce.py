@@ -143,6 +143,9 @@ def test_bad_arguments_change_no_cart(db, id) -> None:
         *(lambda each=each: carts.add(id, "mug", each) for each in (0, -1, 10_001, 1.5, "2", True)),
         *(lambda each=each: carts.add(id, each) for each in ("", "x" * 129, 7, "\ud800")),
         *(lambda each=each: carts.clear(id, seen=each) for each in ("", "é", "AAAA", None, other)),
+        *(lambda each=each: carts.add(id, "mug", request_id=each) for each in ("", 0, "\ud800")),
+        lambda: carts.add(id.encode(), "mug"),
+        lambda: carts.merge(id, into=id.encode()),
         lambda: carts.merge(id, into=id),
         lambda: db.carts("ledger").get(id),
     ]
