@@ -18,7 +18,6 @@ from msgspec import Meta
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.commerce.cart_state import (
-    EDITS_MAX,
     QUANTITY_MAX,
     TOMBSTONE_TTL_MS,
     CartState,
@@ -31,7 +30,7 @@ from dynamo_client.commerce.cart_state import (
 type Edits = Mapping[str, LineEdit]
 type _Text = Annotated[str, Meta(max_length=255)]
 type _Edit = tuple[_Text, Annotated[int, Meta(ge=1, le=QUANTITY_MAX)], bool, int]
-type _View = tuple[str, _Text, Annotated[dict[_Text, _Edit], Meta(max_length=3 * EDITS_MAX)]]
+type _View = tuple[str, _Text, dict[_Text, _Edit]]
 
 _REQUEST = re.compile(r"#([0-9]+)\+([0-9]+)")
 
@@ -45,48 +44,51 @@ class Cart:
     """The quantity of each product, in the order of the products' ids."""
     partial: bool
     """Whether fewer than R owners answered, so that the cart may be incomplete or out of date."""
-    _edits: Edits = field(repr=False, compare=False)
-    _nonce: str = field(repr=False, compare=False)
+    view: str = field(repr=False, compare=False)
+    """The cart as URL-safe text, for a hidden field of the page that shows it."""
+
+
+class Seen(NamedTuple):
+    """The content of a `view`."""
+
+    edits: Edits
+    nonce: str
     """Names the additions that are made from this view, so that a repeated form adds once."""
 
-    @property
-    def view(self) -> str:
-        """The cart as URL-safe text, for a hidden field of the page that shows it."""
-        packed = msgspec.msgpack.encode((self.id, self._nonce, self._edits))
-        return urlsafe_b64encode(packed).decode()
+    def count_units(self, product: str) -> int:
+        return dict(lines(CartState(self.edits, {}))).get(product, 0)
 
 
 def show_cart(id: str, state: CartState, *, is_partial: bool) -> Cart:
-    return Cart(id, dict(lines(state)), is_partial, state.edits, os.urandom(8).hex())
+    packed = msgspec.msgpack.encode((id, os.urandom(8).hex(), state.edits))
+    return Cart(id, dict(lines(state)), is_partial, urlsafe_b64encode(packed).decode())
 
 
-def parse_seen(id: str, seen: object) -> Cart:
-    """Return the cart that a `seen` argument stands for. Raises InvalidRequest."""
-    if isinstance(seen, str):
-        try:
-            shown, nonce, fields = msgspec.msgpack.decode(urlsafe_b64decode(seen), type=_View)
-        except ValueError, msgspec.MsgspecError:
-            raise InvalidRequest("seen is not the `view` of a cart; read the cart again") from None
-        edits = {name: LineEdit(*edit) for name, edit in fields.items()}
-        seen = Cart(shown, dict(lines(CartState(edits, {}))), False, edits, nonce)
-    if not isinstance(seen, Cart):
+def parse_seen(id: str, seen: object) -> Seen:
+    """Raises InvalidRequest."""
+    view = seen.view if isinstance(seen, Cart) else seen
+    if not isinstance(view, str):
         raise InvalidRequest(f"seen must be a Cart or its `view`, not {type(seen).__name__}")
-    if seen.id != id:
+    try:
+        shown, nonce, fields = msgspec.msgpack.decode(urlsafe_b64decode(view), type=_View)
+    except ValueError, msgspec.MsgspecError:
+        raise InvalidRequest("seen is not the `view` of a cart; read the cart again") from None
+    if shown != id:
         raise InvalidRequest("seen shows another cart; read this one first")
-    return seen
+    return Seen({name: LineEdit(*edit) for name, edit in fields.items()}, nonce)
 
 
 def build_quantity_change(
-    state: CartState, seen: Cart, product: str, quantity: int, now_ms: int
+    state: CartState, seen: Seen, product: str, quantity: int, now_ms: int
 ) -> CartState:
     """Return the delta that changes the quantity that `seen` shows to this one.
 
     It includes what the state already has of it, which may be on only one replica.
     """
-    shown = {id: edit for id, edit in seen._edits.items() if edit.product_id == product}
-    prefix = hash_id(seen._nonce, product)
+    shown = {id: edit for id, edit in seen.edits.items() if edit.product_id == product}
+    prefix = hash_id(seen.nonce, product)
     added = {id: edit for id, edit in state.edits.items() if id.startswith(prefix)}
-    extra = max(quantity - seen.lines.get(product, 0), 0)
+    extra = max(quantity - seen.count_units(product), 0)
     kept = _keep_oldest(select_effective(CartState(shown, {})), quantity)
     kept_extra = _keep_oldest(added, extra)
     last = _find_last_request(state, prefix)

@@ -104,11 +104,11 @@ class Carts:
         `seen`: the cart that the customer was shown, or its `view`.
         """
         _check_line(product, quantity, quantity_min=0)
-        seen = parse_seen(id, seen)
-        table, now_ms = await self._open(strict=quantity < seen.lines.get(product, 0))
+        shown = parse_seen(id, seen)
+        table, now_ms = await self._open(strict=quantity < shown.count_units(product))
         read = await _read(table, id)
         before = expire_tombstones(read.state, now_ms)
-        delta = build_quantity_change(before, seen, product, quantity, now_ms)
+        delta = build_quantity_change(before, shown, product, quantity, now_ms)
         after = enforce_limits(before, before.merge(delta))
         await _write(table, id, delta, read, now_ms)
         return show_cart(id, after, is_partial=read.is_partial)
@@ -119,10 +119,10 @@ class Carts:
         `id`: the cart's id.
         `seen`: the cart that the customer was shown, or its `view`.
         """
-        seen = parse_seen(id, seen)
+        shown = parse_seen(id, seen)
         table, now_ms = await self._open(strict=True)
         read = await _read(table, id)
-        delta = CartState({}, dict.fromkeys(seen._edits, now_ms))
+        delta = CartState({}, dict.fromkeys(shown.edits, now_ms))
         await _write(table, id, delta, read, now_ms)
         return show_cart(id, read.state.merge(delta), is_partial=read.is_partial)
 

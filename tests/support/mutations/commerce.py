@@ -21,7 +21,7 @@ def _always(open, *, strict):
 
 
 def _remove_all_units(state, seen, product, quantity, now_ms):
-    unseen = dict.fromkeys(set(state.edit_ids(product)) - {*seen._edits}, now_ms)
+    unseen = dict.fromkeys(set(state.edit_ids(product)) - {*seen.edits}, now_ms)
     return _build_change(state, seen, product, quantity, now_ms).merge(CartState({}, unseen))
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import pickle
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from decimal import Decimal
 from enum import Enum
 
@@ -133,6 +133,14 @@ async def test_a_cart_that_only_grows_is_refused_and_can_be_cleared(
         await carts.clear(id, seen=full.view)
         await carts.add(id, "tea")
         assert (await carts.get(id)).lines == {"tea": 1}
+
+
+def test_a_cart_as_json_has_its_view_and_nothing_internal(db, id) -> None:
+    carts = db.carts()
+    carts.add(id, "mug")
+    fields = asdict(carts.get(id))
+    assert [*fields] == ["id", "lines", "partial", "view"]
+    assert carts.clear(id, seen=fields["view"]).lines == {}
 
 
 def test_bad_arguments_change_no_cart(db, id) -> None:
