@@ -1,6 +1,7 @@
 """A catalog of products, with listings by their fields. `listings.py` has its invariant."""
 
-from collections.abc import Iterable, Mapping, Sequence
+import asyncio
+from collections.abc import AsyncIterable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -140,9 +141,8 @@ class Catalog(Generic[V]):
         _check_limit(limit)
         key = name_listing(*field.popitem())
         tables = await self._open()
-        await self._check_fields(tables)
         query = tables.listings.query(key, gt=after or None, limit=limit + 1)
-        rows = {row.sort_key.decode(): row async for row in query}
+        rows, _ = await asyncio.gather(_read_rows(query), self._check_fields(tables, record=False))
         ids = [*rows][:limit]
         is_partial = query.partial
         conversion = Conversion(self._codec)
@@ -181,7 +181,7 @@ class Catalog(Generic[V]):
 
     async def _write(self, values: dict[str, Any]) -> None:
         tables = await self._open()
-        await self._check_fields(tables)
+        await self._check_fields(tables, record=True)
         items = dict(zip(values, await tables.products.batch_get(values), strict=True))
         old = {id: _decode(item) for id, item in items.items()}
         now_ms = tables.db.time_ms()
@@ -214,8 +214,8 @@ class Catalog(Generic[V]):
                 stale.append((key, id, row.context))
         await _delete_rows(tables, stale)
 
-    async def _check_fields(self, tables: _Tables) -> None:
-        """Refuse another `list_by` than the first, whose listings would lack products."""
+    async def _check_fields(self, tables: _Tables, *, record: bool) -> None:
+        """Refuse another `list_by` than the first writer's, whose listings would lack products."""
         if self._has_checked_fields:
             return
         table = tables.db.table(self._listings.name, MSGPACK)
@@ -227,9 +227,11 @@ class Catalog(Generic[V]):
                         f"{self.name} is listed by {fields}, not {self._fields}; to change that, "
                         "copy its products to a new catalog"
                     )
-            if not (item or item.partial):
+            if item:
+                self._has_checked_fields = True
+            elif record and not item.partial:
                 await table.update(_FIELDS_KEY, lambda _: self._fields)
-            self._has_checked_fields = item.found or not item.partial
+                self._has_checked_fields = True
 
     async def _open(self) -> _Tables:
         db, _ = await self._products.open()
@@ -242,6 +244,10 @@ class Catalog(Generic[V]):
 
     def __repr__(self) -> str:
         return f"Catalog({self.name!r}, list_by={self._fields})"
+
+
+async def _read_rows(query: AsyncIterable[Entry[Any]]) -> dict[str, Entry[Any]]:
+    return {row.sort_key.decode(): row async for row in query}
 
 
 async def _delete_rows(tables: _Tables, rows: Iterable[tuple[str, str, bytes]]) -> None:

@@ -261,6 +261,12 @@ def test_a_listing_removes_only_the_rows_that_cannot_match_again(db, monkeypatch
     assert [row.sort_key for row in rows.query("category=tea")] == [b"in flight"]
 
 
+def test_a_listing_of_an_empty_catalog_writes_nothing(db) -> None:
+    assert db.catalog("empty", list_by=["colour"]).list(colour="green").products == {}
+    assert [*db.table("empty-listings").scan()] == []
+    db.catalog("empty", list_by=["category"]).put("sencha", {"category": "tea"})
+
+
 def test_a_catalog_refuses_what_it_could_not_list(db) -> None:
     products = db.catalog("strict", list_by=["category"])
     products.put("sencha", {"category": "tea"})
