@@ -9,7 +9,9 @@ from itertools import batched
 from typing import Any, Generic, NamedTuple
 
 from dynamo.codecs.codec import V
-from dynamo.errors import DynamoError, InvalidRequest, Unavailable
+from dynamo.codecs.values import encode_value
+from dynamo.errors import DynamoError, InvalidRequest, Unavailable, ValueTooLarge
+from dynamo.messages.batch import BATCH_BYTES_MAX
 from dynamo.util.builtin_types import is_integer
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.fan_out import gather_results
@@ -101,19 +103,23 @@ class Catalog(Generic[V]):
         await self.put_all({id: product})
 
     async def put_all(self, products: Mapping[str, V]) -> None:
-        """Store many products, 100 at a time. After an error, repeat the call.
+        """Check all the products, and store them in batches. After Unavailable, repeat the call.
 
         `products`: the products by their ids.
         """
         conversion = Conversion(self._codec)
         stored = {}
+        largest_bytes = 1
         for id, product in products.items():
             check_text("a product's id", id, ID_BYTES_MAX)
             if product is None:
                 raise InvalidRequest(f"the product {id!r:.100} is None; use delete")
             stored[id] = conversion.store(product)
-            Product(NO_VERSION, stored[id]).list_keys(self._fields)  # fails before any write
-        for part in batched(stored.items(), PRODUCTS_PER_WRITE, strict=False):
+            for key in Product(NO_VERSION, stored[id]).list_keys(self._fields):
+                check_text(f"a listed field of {id!r:.100}, with its name,", key, ID_BYTES_MAX)
+            largest_bytes = max(largest_bytes, len(encode_value(MSGPACK, stored[id])))
+        count = min(PRODUCTS_PER_WRITE, BATCH_BYTES_MAX // 2 // largest_bytes or 1)
+        for part in batched(stored.items(), count, strict=False):
             await self._write(dict(part))
 
     async def delete(self, id: str) -> None:
@@ -148,7 +154,7 @@ class Catalog(Generic[V]):
         conversion = Conversion(self._codec)
         products: dict[str, V] = {}
         stale = []
-        for id, item in zip(ids, await tables.products.batch_get(ids), strict=True):
+        for id, item in (await _read_products(tables, ids)).items():
             if isinstance(item, Unavailable):
                 is_partial = True
                 continue
@@ -171,7 +177,7 @@ class Catalog(Generic[V]):
         _check_limit(limit)
         try:
             position = bytes.fromhex(after) if after else None
-        except ValueError:
+        except TypeError, ValueError:
             raise InvalidRequest("after is not the cursor of a page of `scan`") from None
         entries = (await self._open()).products.scan(limit=limit, after=position)
         found = {entry.key.decode(): _decode(entry).value async for entry in entries}
@@ -182,7 +188,7 @@ class Catalog(Generic[V]):
     async def _write(self, values: dict[str, Any]) -> None:
         tables = await self._open()
         await self._check_fields(tables, record=True)
-        items = dict(zip(values, await tables.products.batch_get(values), strict=True))
+        items = await _read_products(tables, [*values])
         old = {id: _decode(item) for id, item in items.items()}
         now_ms = tables.db.time_ms()
         new = {id: old[id].replace(value, now_ms) for id, value in values.items()}
@@ -248,6 +254,13 @@ class Catalog(Generic[V]):
 
 async def _read_rows(query: AsyncIterable[Entry[Any]]) -> dict[str, Entry[Any]]:
     return {row.sort_key.decode(): row async for row in query}
+
+
+async def _read_products(tables: _Tables, ids: list[str]) -> dict[str, Item[Any] | DynamoError]:
+    """Read in one batch, and again what did not fit into its response."""
+    items = dict(zip(ids, await tables.products.batch_get(ids), strict=True))
+    left = [id for id in ids if isinstance(items[id], ValueTooLarge)]
+    return items | await _read_products(tables, left) if 0 < len(left) < len(ids) else items
 
 
 async def _delete_rows(tables: _Tables, rows: Iterable[tuple[str, str, bytes]]) -> None:

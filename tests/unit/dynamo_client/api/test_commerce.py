@@ -245,6 +245,14 @@ def test_pages_cover_a_listing_once(db) -> None:
         assert sorted(id for page in pages for id in page.products) == expected
 
 
+def test_large_products_exceed_no_batch(db) -> None:
+    products = db.catalog("large", list_by=["category"])
+    for picture in bytes(900_000), b"":
+        wanted = {f"{number:02}": {"category": "tea", "picture": picture} for number in range(20)}
+        products.put_all(wanted)
+        assert [*products.list(category="tea").products.items()] == [*wanted.items()]
+
+
 def test_a_listing_removes_only_the_rows_that_cannot_match_again(db, monkeypatch) -> None:
     async def skip(*_: object) -> None:
         pass
@@ -270,8 +278,12 @@ def test_a_listing_of_an_empty_catalog_writes_nothing(db) -> None:
 def test_a_catalog_refuses_what_it_could_not_list(db) -> None:
     products = db.catalog("strict", list_by=["category"])
     products.put("sencha", {"category": "tea"})
+    many = {str(number): {"category": "tea"} for number in range(catalog_module.PRODUCTS_PER_WRITE)}
     calls = [
         lambda: products.put_all({"first": {"category": "tea"}, "bad": {"category": 1.5}}),
+        lambda: products.put_all(many | {"bad": {"category": "x" * 1024}}),
+        lambda: products.put_all(many | {"bad": {"picture": object()}}),
+        lambda: products.scan(after=7),
         lambda: products.put("bad", "text"),
         lambda: products.put("bad", None),
         lambda: products.list(),
