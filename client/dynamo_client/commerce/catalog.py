@@ -16,6 +16,7 @@ from dynamo.util.builtin_types import is_integer
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.batch.write import Write
+from dynamo_client._requests.codec_checks import find_converter
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.commerce.listings import (
     MISSING,
@@ -115,6 +116,7 @@ class Catalog(Generic[V]):
             if product is None:
                 raise InvalidRequest(f"the product {id!r:.100} is None; use delete")
             stored[id] = conversion.store(product)
+            self._require_listed_fields(product, stored[id])
             for key in Product(NO_VERSION, stored[id]).list_keys(self._fields):
                 check_text(f"a listed field of {id!r:.100}, with its name,", key, ID_BYTES_MAX)
             largest_bytes = max(largest_bytes, len(encode_value(MSGPACK, stored[id])))
@@ -184,6 +186,22 @@ class Catalog(Generic[V]):
         load = Conversion(self._codec).load
         products = {id: load(stored) for id, stored in found.items() if stored is not None}
         return Page(products, entries.cursor.hex() if entries.cursor else None, entries.partial)
+
+    def _require_listed_fields(self, product: object, stored: object) -> None:
+        """Refuse an object that would silently be missing from a field's listings."""
+        if isinstance(product, Mapping) or not isinstance(stored, dict):
+            return
+        converter = find_converter(self._codec)
+        is_only_type = converter is not None and type(product) is converter.value_type
+        for field in self._fields:
+            is_expected = (
+                getattr(product, field) is not None if hasattr(product, field) else is_only_type
+            )
+            if is_expected and field not in stored:
+                raise InvalidRequest(
+                    f"list_by has {field!r}, but this {type(product).__name__} is stored with the "
+                    f"fields {[*stored]}; name one of those, and do not omit its default"
+                )
 
     async def _write(self, values: dict[str, Any]) -> None:
         tables = await self._open()

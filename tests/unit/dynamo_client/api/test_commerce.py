@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from decimal import Decimal
 from enum import Enum
 
+import msgspec
 import pytest
 
 import dynamo_client
@@ -267,6 +268,21 @@ def test_a_listing_removes_only_the_rows_that_cannot_match_again(db, monkeypatch
     monkeypatch.setattr(catalog_module, "CLEANUP_MS", 20_000)
     assert products.list(category="tea").products == {}
     assert [row.sort_key for row in rows.query("category=tea")] == [b"in flight"]
+
+
+class Terse(msgspec.Struct, omit_defaults=True, rename="camel"):
+    main_category: str
+    brand: str = "own"
+    colour: str | None = None
+
+
+@pytest.mark.parametrize("field", ["misspelt", "main_category", "brand"])
+def test_a_listed_field_that_is_not_stored_is_refused(db, field) -> None:
+    with pytest.raises(InvalidRequest, match=field):
+        db.catalog("terse", typed(Terse), list_by=[field]).put("sencha", Terse("tea"))
+    products = db.catalog("terse", typed(Terse), list_by=["mainCategory", "colour"])
+    products.put("sencha", Terse("tea"))
+    assert [*products.list(mainCategory="tea").products] == ["sencha"]
 
 
 def test_a_listing_of_an_empty_catalog_writes_nothing(db) -> None:
