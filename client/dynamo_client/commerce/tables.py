@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from dynamo.codecs.keys import as_key
 from dynamo.errors import InvalidRequest
-from dynamo.model.table_config import TableConfig
+from dynamo.model.table_config import SETTING_NAMES, TableConfig
 from dynamo.transactions.errors import SettingsDiffer
 from dynamo_client.database import Database
 
@@ -15,6 +15,7 @@ type Resolve = Callable[[], Awaitable[Database]]
 """Returns the caller's open connection."""
 
 ID_BYTES_MAX = 1024
+_SETTINGS = frozenset(SETTING_NAMES) - {"name", "id"}
 
 
 class OwnTable(NamedTuple):
@@ -26,6 +27,10 @@ class OwnTable(NamedTuple):
 
     async def open(self) -> tuple[Database, TableConfig]:
         """Raises InvalidRequest if an existing table is of another kind."""
+        if unknown := self.settings.keys() - _SETTINGS:
+            raise InvalidRequest(
+                f"unknown setting {min(unknown)} for {self.name}; use one of {sorted(_SETTINGS)}"
+            )
         db = await self.resolve()
         if self.name not in db.view().by_name:
             await db._create_once(self.name, partial(self._create, db))

@@ -185,6 +185,12 @@ def test_any_cookie_is_safe(db, cookie) -> None:
     logins.end(cookie)
 
 
+def test_a_misspelt_setting_is_refused_although_the_table_exists(db, id) -> None:
+    db.logins().start(id)
+    with pytest.raises(InvalidRequest, match="life_time"):
+        db.logins(life_time="1h").start(id)
+
+
 def test_a_login_ends_when_idle_or_old() -> None:
     with ThreadedCluster(1) as cluster, sync.connect(cluster.seeds, timeout_ms=20_000) as db:
         logins = db.logins(idle="2h", lifetime="5h")
