@@ -35,7 +35,7 @@ from dynamo_client.commerce.login_records import (
 )
 from dynamo_client.commerce.tables import OwnTable, Resolve, check_text, require_overlap
 from dynamo_client.database import Database
-from dynamo_client.item import Item, refuse_partial_miss
+from dynamo_client.item import Item
 from dynamo_client.table import Table
 
 USER_BYTES_MAX = 1024
@@ -118,8 +118,8 @@ class Logins:
 
         `token`: the result of `start`.
         `allow_unverified`: what to do if too few owners answer to rule out a sign-out. By default
-          the call raises Unavailable. With True, it returns the login if any copy is reachable,
-          with `verified` false. Let such a user browse, but not pay.
+          the call raises Unavailable. With True, it returns the login with `verified` false if R
+          nodes answer, or one of a global table, and have a copy. Let such a user browse, not pay.
         """
         if (keys := _parse_token(token)) is None:
             return None
@@ -131,15 +131,19 @@ class Logins:
                 generations.get(keys.user, timeout_ms=timeout_ms),
             )
             return _show(login, generation, db.time_ms(), verified=True)
-        except Unavailable:
+        except Unavailable as error:
             if not allow_unverified:
                 raise
+            failure = error
         db, logins, generations = await self._open(strict=False)
+        r = 1 if db.view().table(self.name).is_global else None  # it has no fallback nodes
         login, generation = await asyncio.gather(
-            logins.get(keys.login, timeout_ms=timeout_ms),
-            generations.get(keys.user, timeout_ms=timeout_ms),
+            logins.get(keys.login, r=r, timeout_ms=timeout_ms),
+            generations.get(keys.user, r=r, timeout_ms=timeout_ms),
         )
-        return _show(refuse_partial_miss(login), generation, db.time_ms(), verified=False)
+        if not login and (login.partial or r == 1):  # the replicas that did not answer may have it
+            raise failure
+        return _show(login, generation, db.time_ms(), verified=False)
 
     async def update(self, token: str | None, /, **data: Any) -> Login | None:
         """Set fields of a login and start its idle time again. Return it, or None if it has ended.

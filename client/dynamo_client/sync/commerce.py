@@ -110,8 +110,8 @@ class Logins(_Wrapper[asynchronous_logins.Logins]):
 
         `token`: the result of `start`.
         `allow_unverified`: what to do if too few owners answer to rule out a sign-out. By default
-          the call raises Unavailable. With True, it returns the login if any copy is reachable,
-          with `verified` false. Let such a user browse, but not pay.
+          the call raises Unavailable. With True, it returns the login with `verified` false if R
+          nodes answer, or one of a global table, and have a copy. Let such a user browse, not pay.
         """
         connection, logins = self._binding.resolve()
         return connection.run(logins.find(token, allow_unverified=allow_unverified))
@@ -167,7 +167,7 @@ class Catalog(_Wrapper[asynchronous_catalog.Catalog[V]], Generic[V]):
         connection.run(catalog.put(id, product))
 
     def put_all(self, products: Mapping[str, V]) -> None:
-        """Store many products, 100 at a time. After an error, repeat the call.
+        """Check all the products, and store them in batches. After Unavailable, repeat the call.
 
         `products`: the products by their ids.
         """
