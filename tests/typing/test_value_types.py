@@ -87,7 +87,7 @@ def run_pyright(folder: Path) -> Report:
 def test_the_annotations_are_valid_at_run_time(tmp_path: Path) -> None:
     for name, text in list_variants():
         (tmp_path / name).write_text(text, "utf-8")
-        assert "transactional" in runpy.run_path(str(tmp_path / name))
+        assert {"transactional", "open_all"} & runpy.run_path(str(tmp_path / name)).keys()
 
 
 @pytest.mark.parametrize("check", [run_mypy, run_pyright])
