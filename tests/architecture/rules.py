@@ -239,6 +239,8 @@ def _application_may_import(package: str, imported: str) -> bool:
         return True
     if package == "dynamo_ddb" and f"{imported}.".startswith("dynamo.transactions.dynamodb."):
         return True
+    if package == "dynamo_shop" and f"{imported}.".startswith("dynamo_client.commerce."):
+        return True  # the shop stores the library's carts and login records
     if f"{imported}.".startswith(SHARED_WITH_APPLICATIONS):
         return True
     top = imported.partition(".")[0]

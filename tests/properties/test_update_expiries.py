@@ -1,7 +1,6 @@
 """An update that names no TTL never shortens an item's life, and extends only the table's TTL."""
 
 import asyncio
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,6 +10,7 @@ from uuid import uuid4
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from timing.polling import poll
 
 from dynamo_client import connect, sync, sync_backups
 from dynamo_client._cluster.clock import FUTURE_MS
@@ -92,8 +92,7 @@ def test_an_aged_strong_item_is_renewed_after_other_calls(
 
 
 def wait_for_time(db: sync.Database, time_ms: int) -> None:
-    while db.time_ms() < time_ms:
-        time.sleep(0.01)
+    poll(lambda: db.time_ms() >= time_ms)
 
 
 @pytest.mark.parametrize("rule", ["siblings", "lww", "strong"])

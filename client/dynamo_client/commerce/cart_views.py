@@ -2,24 +2,22 @@
 
 Invariant: a change takes units only from the edits of its view, and from those that the same view
 has added. A quantity is therefore never assigned: a higher one adds the difference, and a lower one
-reduces or removes the edits that were shown.
-
-A view may be used again, as after a browser's Back button. Each time that it takes units away, it
-leaves a tombstone that says how many of the shown units it has kept, so that it can add them again.
+reduces or removes the edits that were shown. The cart records what each view has asked for, so that
+a repeat does not add the difference again after another change has removed it.
 """
 
 import os
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
 from dynamo.errors import InvalidRequest
 from dynamo_client.commerce.cart_state import (
-    EDITS_MAX,
     QUANTITY_MAX,
     TOMBSTONE_TTL_MS,
     CartState,
@@ -32,7 +30,9 @@ from dynamo_client.commerce.cart_state import (
 type Edits = Mapping[str, LineEdit]
 type _Text = Annotated[str, Meta(max_length=255)]
 type _Edit = tuple[_Text, Annotated[int, Meta(ge=1, le=QUANTITY_MAX)], bool, int]
-type _View = tuple[str, _Text, Annotated[dict[_Text, _Edit], Meta(max_length=3 * EDITS_MAX)]]
+type _View = tuple[str, _Text, dict[_Text, _Edit]]
+
+_REQUEST = re.compile(r"#([0-9]{1,9})=([0-9]{1,9})")
 
 
 @dataclass(frozen=True)
@@ -44,56 +44,58 @@ class Cart:
     """The quantity of each product, in the order of the products' ids."""
     partial: bool
     """Whether fewer than R owners answered, so that the cart may be incomplete or out of date."""
-    _edits: Edits = field(repr=False, compare=False)
-    _nonce: str = field(repr=False, compare=False)
-    """Names the additions that are made from this view, so that a repeated form adds once."""
+    view: str = field(repr=False, compare=False)
+    """The cart as URL-safe text, for a hidden field of the page that shows it."""
 
-    @property
-    def view(self) -> str:
-        """The cart as URL-safe text, for a hidden field of the page that shows it."""
-        packed = msgspec.msgpack.encode((self.id, self._nonce, self._edits))
-        return urlsafe_b64encode(packed).decode()
+
+class Seen(NamedTuple):
+    """The content of a `view`."""
+
+    edits: Edits
+    nonce: str
+    """Names the additions that are made from this view, so that a repeated form adds once."""
+    lines: Mapping[str, int]
 
 
 def show_cart(id: str, state: CartState, *, is_partial: bool) -> Cart:
-    return Cart(id, dict(lines(state)), is_partial, state.edits, os.urandom(8).hex())
+    packed = msgspec.msgpack.encode((id, os.urandom(8).hex(), state.edits))
+    return Cart(id, dict(lines(state)), is_partial, urlsafe_b64encode(packed).decode())
 
 
-def parse_seen(id: str, seen: object) -> Cart:
-    """Return the cart that a `seen` argument stands for. Raises InvalidRequest."""
-    if isinstance(seen, str):
-        try:
-            shown, nonce, fields = msgspec.msgpack.decode(urlsafe_b64decode(seen), type=_View)
-        except ValueError, msgspec.MsgspecError:
-            raise InvalidRequest("seen is not the `view` of a cart; read the cart again") from None
-        edits = {name: LineEdit(*edit) for name, edit in fields.items()}
-        seen = Cart(shown, dict(lines(CartState(edits, {}))), False, edits, nonce)
-    if not isinstance(seen, Cart):
+def parse_seen(id: str, seen: object) -> Seen:
+    """Raises InvalidRequest."""
+    view = seen.view if isinstance(seen, Cart) else seen
+    if not isinstance(view, str):
         raise InvalidRequest(f"seen must be a Cart or its `view`, not {type(seen).__name__}")
-    if seen.id != id:
+    try:
+        shown, nonce, fields = msgspec.msgpack.decode(urlsafe_b64decode(view), type=_View)
+    except ValueError, msgspec.MsgspecError:
+        raise InvalidRequest("seen is not the `view` of a cart; read the cart again") from None
+    if shown != id:
         raise InvalidRequest("seen shows another cart; read this one first")
-    return seen
+    edits = {name: LineEdit(*edit) for name, edit in fields.items()}
+    return Seen(edits, nonce, dict(lines(CartState(edits, {}))))
 
 
 def build_quantity_change(
-    state: CartState, seen: Cart, product: str, quantity: int, now_ms: int
+    state: CartState, seen: Seen, product: str, quantity: int, now_ms: int
 ) -> CartState:
     """Return the delta that changes the quantity that `seen` shows to this one.
 
     It includes what the state already has of it, which may be on only one replica.
     """
-    shown = {id: edit for id, edit in seen._edits.items() if edit.product_id == product}
-    prefix = hash_id(seen._nonce, product)
+    shown = {id: edit for id, edit in seen.edits.items() if edit.product_id == product}
+    prefix = hash_id(seen.nonce, product)
     added = {id: edit for id, edit in state.edits.items() if id.startswith(prefix)}
-    cuts = [int(id.rpartition("=")[2]) for id in state.removed if id.startswith(f"{prefix}@")]
-    units = min([seen.lines.get(product, 0), *cuts])
-    extra = max(quantity - units, 0)
-    kept = _keep_oldest(select_effective(CartState(shown, {})), min(quantity, units))
+    requests = [seen.lines.get(product, 0), *_list_requests(state, prefix)]
+    units = min(*requests, quantity)
+    extra = quantity - units
+    kept = _keep_oldest(select_effective(CartState(shown, {})), units)
     kept_extra = _keep_oldest(added, extra)
-    if missing := extra - _count_units(kept_extra):
-        # A repeat has the same id, so it cannot restore units that another view has removed.
-        name = f"{prefix}/{len(cuts)}/{extra}"
-        kept_extra.setdefault(name, LineEdit(product, missing, False, now_ms))
+    missing = extra - max(requests[-1] - units, sum(edit.quantity for edit in added.values()))
+    if missing > 0:
+        number = sum(id.startswith(f"{prefix}/") for id in (*state.edits, *state.removed))
+        kept_extra[f"{prefix}/{number}"] = LineEdit(product, missing, False, now_ms)
     # An old edit that the state lacks may have been removed before its oldest tombstone.
     reduced = {
         id: edit
@@ -101,13 +103,21 @@ def build_quantity_change(
         if edit != shown[id] and (id in state.edits or edit.stamp_ms > now_ms - TOMBSTONE_TTL_MS)
     }
     removed = {*shown, *added}.difference(kept, kept_extra)
-    if quantity < units + _count_units(added):
-        removed.add(f"{prefix}@{len(cuts)}={min(quantity, units)}")
+    if quantity != requests[-1]:
+        requests.append(quantity)
+    if len(requests) > 1:
+        removed.add(f"{prefix}#{len(requests) - 1}={requests[-1]}")
     return CartState(reduced | kept_extra, dict.fromkeys(removed, now_ms))
 
 
-def _count_units(edits: Edits) -> int:
-    return sum(edit.quantity for edit in edits.values())
+def _list_requests(state: CartState, prefix: str) -> list[int]:
+    """Return the quantities that a view has asked for, in order. A tombstone records each.
+
+    Of concurrent requests the smaller counts, as it does for the edit that they share.
+    """
+    matches = [_REQUEST.fullmatch(id, len(prefix)) for id in state.removed if id.startswith(prefix)]
+    requests = [(int(match[1]), -int(match[2])) for match in matches if match]
+    return [-negated for _, negated in sorted(requests)]
 
 
 def _keep_oldest(edits: Edits, units: int) -> dict[str, LineEdit]:

@@ -1,6 +1,7 @@
 """A catalog of products, with listings by their fields. `listings.py` has its invariant."""
 
-from collections.abc import Iterable, Mapping, Sequence
+import asyncio
+from collections.abc import AsyncIterable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -8,11 +9,14 @@ from itertools import batched
 from typing import Any, Generic, NamedTuple
 
 from dynamo.codecs.codec import V
-from dynamo.errors import DynamoError, InvalidRequest, Unavailable
+from dynamo.codecs.values import encode_value
+from dynamo.errors import DynamoError, InvalidRequest, Unavailable, ValueTooLarge
+from dynamo.messages.batch import BATCH_BYTES_MAX
 from dynamo.util.builtin_types import is_integer
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.batch.fan_out import gather_results
 from dynamo_client._requests.batch.write import Write
+from dynamo_client._requests.codec_checks import find_converter
 from dynamo_client.codecs import MSGPACK, Codec
 from dynamo_client.commerce.listings import (
     MISSING,
@@ -22,19 +26,16 @@ from dynamo_client.commerce.listings import (
     merge_products,
     name_listing,
 )
-from dynamo_client.commerce.tables import OwnTable, Resolve, check_text
+from dynamo_client.commerce.tables import ID_BYTES_MAX, OwnTable, Resolve, check_text
 from dynamo_client.database import Database
 from dynamo_client.item import Entry, Item, copy_partial
 from dynamo_client.table import Table
 from dynamo_client.transactions.conversion import Conversion
 
 PAGE_PRODUCTS_MAX = 500
-ID_BYTES_MAX = 1024
 PRODUCTS_PER_WRITE = 100
 """Raising it loads a catalog in fewer round trips, with larger requests."""
 ROWS_PER_WRITE = 1000
-CLEANUP_MS = 200
-"""The timeout of each request that removes stale rows."""
 _FIELDS_KEY = "="
 """The item of the listings' table that records `list_by`. No listing has this key."""
 
@@ -101,19 +102,24 @@ class Catalog(Generic[V]):
         await self.put_all({id: product})
 
     async def put_all(self, products: Mapping[str, V]) -> None:
-        """Store many products, 100 at a time. After an error, repeat the call.
+        """Check all the products, and store them in batches. After Unavailable, repeat the call.
 
         `products`: the products by their ids.
         """
         conversion = Conversion(self._codec)
         stored = {}
+        largest_bytes = 1
         for id, product in products.items():
             check_text("a product's id", id, ID_BYTES_MAX)
             if product is None:
                 raise InvalidRequest(f"the product {id!r:.100} is None; use delete")
             stored[id] = conversion.store(product)
-            Product(NO_VERSION, stored[id]).list_keys(self._fields)  # fails before any write
-        for part in batched(stored.items(), PRODUCTS_PER_WRITE, strict=False):
+            self._require_listed_fields(product, stored[id])
+            for key in Product(NO_VERSION, stored[id]).list_keys(self._fields):
+                check_text(f"a listed field of {id!r:.100}, with its name,", key, ID_BYTES_MAX)
+            largest_bytes = max(largest_bytes, len(encode_value(MSGPACK, stored[id])))
+        count = min(PRODUCTS_PER_WRITE, BATCH_BYTES_MAX // 2 // largest_bytes or 1)
+        for part in batched(stored.items(), count, strict=False):
             await self._write(dict(part))
 
     async def delete(self, id: str) -> None:
@@ -141,15 +147,14 @@ class Catalog(Generic[V]):
         _check_limit(limit)
         key = name_listing(*field.popitem())
         tables = await self._open()
-        await self._check_fields(tables)
         query = tables.listings.query(key, gt=after or None, limit=limit + 1)
-        rows = {row.sort_key.decode(): row async for row in query}
+        rows, _ = await asyncio.gather(_read_rows(query), self._check_fields(tables, record=False))
         ids = [*rows][:limit]
         is_partial = query.partial
         conversion = Conversion(self._codec)
         products: dict[str, V] = {}
         stale = []
-        for id, item in zip(ids, await tables.products.batch_get(ids), strict=True):
+        for id, item in (await _read_products(tables, ids)).items():
             if isinstance(item, Unavailable):
                 is_partial = True
                 continue
@@ -172,7 +177,7 @@ class Catalog(Generic[V]):
         _check_limit(limit)
         try:
             position = bytes.fromhex(after) if after else None
-        except ValueError:
+        except TypeError, ValueError:
             raise InvalidRequest("after is not the cursor of a page of `scan`") from None
         entries = (await self._open()).products.scan(limit=limit, after=position)
         found = {entry.key.decode(): _decode(entry).value async for entry in entries}
@@ -180,10 +185,26 @@ class Catalog(Generic[V]):
         products = {id: load(stored) for id, stored in found.items() if stored is not None}
         return Page(products, entries.cursor.hex() if entries.cursor else None, entries.partial)
 
+    def _require_listed_fields(self, product: object, stored: object) -> None:
+        """Refuse an object that would silently be missing from a field's listings."""
+        if isinstance(product, Mapping) or not isinstance(stored, dict):
+            return
+        converter = find_converter(self._codec)
+        is_only_type = converter is not None and type(product) is converter.value_type
+        for field in self._fields:
+            is_expected = (
+                getattr(product, field) is not None if hasattr(product, field) else is_only_type
+            )
+            if is_expected and field not in stored:
+                raise InvalidRequest(
+                    f"list_by has {field!r}, but this {type(product).__name__} is stored with the "
+                    f"fields {[*stored]}; name one of those, and do not omit its default"
+                )
+
     async def _write(self, values: dict[str, Any]) -> None:
         tables = await self._open()
-        await self._check_fields(tables)
-        items = dict(zip(values, await tables.products.batch_get(values), strict=True))
+        await self._check_fields(tables, record=True)
+        items = await _read_products(tables, [*values])
         old = {id: _decode(item) for id, item in items.items()}
         now_ms = tables.db.time_ms()
         new = {id: old[id].replace(value, now_ms) for id, value in values.items()}
@@ -207,7 +228,9 @@ class Catalog(Generic[V]):
     async def _remove_stale(self, tables: _Tables, key: str, rows: Sequence[Entry[Any]]) -> None:
         """Delete the rows that an interrupted put, or one during a partition, has left."""
         ids = [row.sort_key.decode() for row in rows]
-        items = await tables.products.batch_get(ids, blocking_repair=True, timeout_ms=CLEANUP_MS)
+        items = await tables.products.batch_get(
+            ids, blocking_repair=True, timeout_ms=tables.db._timeout_ms / 2
+        )
         stale = []
         for id, row, item in zip(ids, rows, items, strict=True):
             product = MISSING if isinstance(item, DynamoError) else _decode(item)
@@ -215,8 +238,8 @@ class Catalog(Generic[V]):
                 stale.append((key, id, row.context))
         await _delete_rows(tables, stale)
 
-    async def _check_fields(self, tables: _Tables) -> None:
-        """Refuse another `list_by` than the first, whose listings would lack products."""
+    async def _check_fields(self, tables: _Tables, *, record: bool) -> None:
+        """Refuse another `list_by` than the first writer's, whose listings would lack products."""
         if self._has_checked_fields:
             return
         table = tables.db.table(self._listings.name, MSGPACK)
@@ -228,9 +251,11 @@ class Catalog(Generic[V]):
                         f"{self.name} is listed by {fields}, not {self._fields}; to change that, "
                         "copy its products to a new catalog"
                     )
-            if not (item or item.partial):
+            if item:
+                self._has_checked_fields = True
+            elif record and not item.partial:
                 await table.update(_FIELDS_KEY, lambda _: self._fields)
-            self._has_checked_fields = item.found or not item.partial
+                self._has_checked_fields = True
 
     async def _open(self) -> _Tables:
         db, _ = await self._products.open()
@@ -245,9 +270,20 @@ class Catalog(Generic[V]):
         return f"Catalog({self.name!r}, list_by={self._fields})"
 
 
+async def _read_rows(query: AsyncIterable[Entry[Any]]) -> dict[str, Entry[Any]]:
+    return {row.sort_key.decode(): row async for row in query}
+
+
+async def _read_products(tables: _Tables, ids: list[str]) -> dict[str, Item[Any] | DynamoError]:
+    """Read in one batch, and again what did not fit into its response."""
+    items = dict(zip(ids, await tables.products.batch_get(ids), strict=True))
+    left = [id for id in ids if isinstance(items[id], ValueTooLarge)]
+    return items | await _read_products(tables, left) if 0 < len(left) < len(ids) else items
+
+
 async def _delete_rows(tables: _Tables, rows: Iterable[tuple[str, str, bytes]]) -> None:
     """Delete the versions that each (key, id, context) covers. A row that stays harms no page."""
-    delete = partial(tables.listings.delete, timeout_ms=CLEANUP_MS)
+    delete = partial(tables.listings.delete, timeout_ms=tables.db._timeout_ms / 2)
     deletes = [partial(delete, key, context, sort_key=id) for key, id, context in rows]
     for part in batched(deletes, ROWS_PER_WRITE, strict=False):
         await gather_results(part)

@@ -463,7 +463,7 @@ class Database:
         """Open logins. Their first request creates the table.
 
         `name`: the table's name.
-        `idle`: how long a login lasts without a `find` or an `update`.
+        `idle`: how long a login lasts without a `find`.
         `lifetime`: how long a new login lasts at most.
         `settings`: further settings of a new table, such as `n` or `regions`. With several regions
           it is a global table, so that a sign-out is final in all of them.

@@ -5,6 +5,7 @@ import re
 
 from google.protobuf.message import Message
 
+from dynamo_client.commerce.cart_state import MERGE_AS_PREFIX as MERGE_AS_PREFIX
 from dynamo_shop.domain.errors import InvalidArgument
 
 ID_CHARS_MAX = 64

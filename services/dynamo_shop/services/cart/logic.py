@@ -17,7 +17,7 @@ from dynamo_client.commerce.cart_state import (
     list_products,
     prune_tombstones,
 )
-from dynamo_client.commerce.cart_views import Cart, build_quantity_change
+from dynamo_client.commerce.cart_views import Seen, build_quantity_change
 from dynamo_shop.domain.cart_contexts import decode_context, encode_context
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded
 from dynamo_shop.domain.library_errors import as_shop_errors
@@ -106,7 +106,7 @@ def change_shown_line(
     ids |= {derive_guest_id(shown.cart_id, id) for id in ids}
     edits = {id: edit for id, edit in cart.edits.items() if id in ids}
     page = hash_id(request_id, shown.context.hex())  # a form that is shown again keeps its key
-    view = Cart(shown.cart_id, {product_id: shown.quantity}, False, edits, page)
+    view = Seen(edits, page, {product_id: shown.quantity})
     seen = expire_tombstones(cart, now_ms)
     delta = build_quantity_change(seen, view, product_id, quantity, now_ms)
     reduced = {id: delta.edits[id].quantity for id in delta.edits.keys() & edits.keys()}

@@ -5,7 +5,7 @@ Each method raises Violation, or the DynamoError of a call that failed. `check` 
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -25,6 +25,7 @@ class Caller(NamedTuple):
     """Whether it certainly reaches two nodes that are linked to each other."""
     has_owner: Callable[[str, str], bool]
     """Whether it reaches an owner of a table's key."""
+    pass_ms: Callable[[float], Awaitable[None]]
 
 
 @contextmanager
@@ -167,7 +168,7 @@ class User:
         token = self._choose()
 
         async def run(call) -> None:
-            await asyncio.sleep(self._rng.uniform(0, 0.004))
+            await caller.pass_ms(self._rng.uniform(0, 4))
             with suppress(Unavailable):
                 await call(caller, token)
 
@@ -225,7 +226,7 @@ class Product:
 
     async def put_twice(self, caller: Caller) -> None:
         async def put() -> None:
-            await asyncio.sleep(self._rng.uniform(0, 0.01))
+            await caller.pass_ms(self._rng.uniform(0, 10))
             with suppress(Unavailable):
                 await self.put(caller)
 
@@ -234,7 +235,7 @@ class Product:
     async def delete(self, caller: Caller) -> None:
         self._must_exist = False
         await open_catalog(caller.db).delete(self.key)
-        await asyncio.sleep(1)  # clocks order the writes of different clients
+        await caller.pass_ms(1000)  # clocks order the writes of different clients
 
     async def get(self, caller: Caller) -> bool:
         with must_succeed(caller.has_two_nodes and caller.has_owner("products", self.key)):

@@ -128,8 +128,9 @@ class CommerceScenario:
                     connection.time_out_if_silent(cluster.config.timing.idle_timeout_ms)
 
     def _describe(self, client: str) -> Caller:
-        reached = self._reached[client]
-        return Caller(self._clients[client], len(reached) > 1, partial(self._has_owner, client))
+        has_two_nodes = len(self._reached[client]) > 1
+        has_owner = partial(self._has_owner, client)
+        return Caller(self._clients[client], has_two_nodes, has_owner, self.simulation.passing)
 
     def _has_owner(self, client: str, name: str, key: str) -> bool:
         ring = self.simulation.cluster.ring

@@ -3,10 +3,11 @@
 import asyncio
 import pickle
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from decimal import Decimal
 from enum import Enum
 
+import msgspec
 import pytest
 
 import dynamo_client
@@ -63,6 +64,7 @@ def id(request: pytest.FixtureRequest) -> str:
         ([2, 2], 6),
         ([8, 6], 10),
         ([6, 8], 12),
+        ([7, 5, 7], 11),
         ([8, 6, 8], 12),
         ([2, 5], 9),
         ([0, 3, 3], 7),
@@ -90,11 +92,22 @@ def test_an_old_view_does_not_bring_a_removed_line_back(db, id, quantity) -> Non
     assert carts.get(id).lines == {}
 
 
-def test_a_repeated_increase_does_not_bring_its_units_back(db, id) -> None:
+@pytest.mark.parametrize("removal", ["clear", "merge", "reduce"])
+def test_a_repeated_increase_does_not_bring_removed_units_back(db, id, removal) -> None:
     carts = db.carts()
+    carts.add(id, "mug", 5)
     old = carts.get(id)
-    carts.clear(id, seen=carts.set_quantity(id, "mug", 3, seen=old))
-    assert carts.set_quantity(id, "mug", 3, seen=old).lines == carts.get(id).lines == {}
+    new = carts.set_quantity(id, "mug", 7, seen=old)
+    left = 0
+    if removal == "clear":
+        carts.clear(id, seen=new)
+    elif removal == "merge":
+        carts.merge(id, into=f"user {id}")
+    else:
+        left = carts.set_quantity(id, "mug", 6, seen=new).lines["mug"]
+    assert carts.set_quantity(id, "mug", 7, seen=old).lines.get("mug", 0) == left
+    carts.set_quantity(id, "mug", 8, seen=old)
+    assert carts.get(id).lines == {"mug": left + 1}
 
 
 def test_a_merge_moves_lines_once_and_a_clear_keeps_later_ones(db, id) -> None:
@@ -126,6 +139,14 @@ async def test_a_cart_that_only_grows_is_refused_and_can_be_cleared(
         assert (await carts.get(id)).lines == {"tea": 1}
 
 
+def test_a_cart_as_json_has_its_view_and_nothing_internal(db, id) -> None:
+    carts = db.carts()
+    carts.add(id, "mug")
+    fields = asdict(carts.get(id))
+    assert [*fields] == ["id", "lines", "partial", "view"]
+    assert carts.clear(id, seen=fields["view"]).lines == {}
+
+
 def test_bad_arguments_change_no_cart(db, id) -> None:
     carts = db.carts()
     carts.add(id, "mug")
@@ -134,6 +155,9 @@ def test_bad_arguments_change_no_cart(db, id) -> None:
         *(lambda each=each: carts.add(id, "mug", each) for each in (0, -1, 10_001, 1.5, "2", True)),
         *(lambda each=each: carts.add(id, each) for each in ("", "x" * 129, 7, "\ud800")),
         *(lambda each=each: carts.clear(id, seen=each) for each in ("", "é", "AAAA", None, other)),
+        *(lambda each=each: carts.add(id, "mug", request_id=each) for each in ("", 0, "\ud800")),
+        lambda: carts.add(id.encode(), "mug"),
+        lambda: carts.merge(id, into=id.encode()),
         lambda: carts.merge(id, into=id),
         lambda: db.carts("ledger").get(id),
     ]
@@ -162,6 +186,20 @@ def test_any_cookie_is_safe(db, cookie) -> None:
     logins = db.logins()
     assert (logins.find(cookie), logins.update(cookie, step=1)) == (None, None)
     logins.end(cookie)
+
+
+def test_a_misspelt_setting_is_refused_although_the_table_exists(db, id) -> None:
+    db.logins().start(id)
+    with pytest.raises(InvalidRequest, match="life_time"):
+        db.logins(life_time="1h").start(id)
+
+
+def test_an_update_does_not_shorten_the_idle_time() -> None:
+    with ThreadedCluster(1) as cluster, sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+        token = db.logins(idle="20d").start("ann")
+        db.logins().update(token, step=1)
+        cluster.advance_clock("1d")
+        assert db.logins().find(token)
 
 
 def test_a_login_ends_when_idle_or_old() -> None:
@@ -225,6 +263,14 @@ def test_pages_cover_a_listing_once(db) -> None:
         assert sorted(id for page in pages for id in page.products) == expected
 
 
+def test_large_products_exceed_no_batch(db) -> None:
+    products = db.catalog("large", list_by=["category"])
+    for picture in bytes(900_000), b"":
+        wanted = {f"{number:02}": {"category": "tea", "picture": picture} for number in range(20)}
+        products.put_all(wanted)
+        assert [*products.list(category="tea").products.items()] == [*wanted.items()]
+
+
 def test_a_listing_removes_only_the_rows_that_cannot_match_again(db, monkeypatch) -> None:
     async def skip(*_: object) -> None:
         pass
@@ -236,16 +282,40 @@ def test_a_listing_removes_only_the_rows_that_cannot_match_again(db, monkeypatch
         products.put("moved", {"category": "pots"})
     rows = db.table("stale-listings")
     rows.put("category=tea", [db.time_ms(), 0], sort_key="in flight")
-    monkeypatch.setattr(catalog_module, "CLEANUP_MS", 20_000)
     assert products.list(category="tea").products == {}
     assert [row.sort_key for row in rows.query("category=tea")] == [b"in flight"]
+
+
+class Terse(msgspec.Struct, omit_defaults=True, rename="camel"):
+    main_category: str
+    brand: str = "own"
+    colour: str | None = None
+
+
+@pytest.mark.parametrize("field", ["misspelt", "main_category", "brand"])
+def test_a_listed_field_that_is_not_stored_is_refused(db, field) -> None:
+    with pytest.raises(InvalidRequest, match=field):
+        db.catalog("terse", typed(Terse), list_by=[field]).put("sencha", Terse("tea"))
+    products = db.catalog("terse", typed(Terse), list_by=["mainCategory", "colour"])
+    products.put("sencha", Terse("tea"))
+    assert [*products.list(mainCategory="tea").products] == ["sencha"]
+
+
+def test_a_listing_of_an_empty_catalog_writes_nothing(db) -> None:
+    assert db.catalog("empty", list_by=["colour"]).list(colour="green").products == {}
+    assert [*db.table("empty-listings").scan()] == []
+    db.catalog("empty", list_by=["category"]).put("sencha", {"category": "tea"})
 
 
 def test_a_catalog_refuses_what_it_could_not_list(db) -> None:
     products = db.catalog("strict", list_by=["category"])
     products.put("sencha", {"category": "tea"})
+    many = {str(number): {"category": "tea"} for number in range(catalog_module.PRODUCTS_PER_WRITE)}
     calls = [
         lambda: products.put_all({"first": {"category": "tea"}, "bad": {"category": 1.5}}),
+        lambda: products.put_all(many | {"bad": {"category": "x" * 1024}}),
+        lambda: products.put_all(many | {"bad": {"picture": object()}}),
+        lambda: products.scan(after=7),
         lambda: products.put("bad", "text"),
         lambda: products.put("bad", None),
         lambda: products.list(),
