@@ -50,7 +50,7 @@ class OwnTable(NamedTuple):
 
 def require_overlap(table: TableConfig) -> None:
     """Raise InvalidRequest unless a strict read sees every strict write."""
-    if table.r < table.r_overlapping and not table.is_settling:
+    if table.r < table.r_overlapping:
         raise InvalidRequest(
             f"{table.name} needs R + W > N, so that reads see its removals; "
             f"run `dynamo table alter {table.name} r={table.r_overlapping}`"
