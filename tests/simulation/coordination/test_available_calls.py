@@ -43,6 +43,7 @@ SEARCH_SEEDS = 20
 LOCAL = {
     *(f"Changes.{name}" for name in ("only", "take", "take_keys")),
     *(f"Database.{name}" for name in ("clone", "fingerprint", "is_strong", "ring", "target")),
+    *(f"Database.{name}" for name in ("carts", "catalog", "logins")),
     *(f"Database.{name}" for name in ("time_ms", "token", "wait_for_restore")),
     *("Records.take_batch", "Transactions.use_nodes"),
 }
@@ -157,7 +158,10 @@ def list_public_methods():
         is_remote = any(map(inspect.iscoroutinefunction, methods.values()))
         is_public = owner.__name__ in dynamo_client.__all__ or issubclass(owner, documents.Part)
         # `Client` only forwards to a `Database`, and `Part` is abstract.
-        if is_public and is_remote and owner not in (dynamo_client.Client, documents.Part):
+        # The `commerce` scenario makes the calls of carts, logins and catalogs.
+        is_elsewhere = owner.__module__.startswith("dynamo_client.commerce.")
+        is_skipped = is_elsewhere or owner in (dynamo_client.Client, documents.Part)
+        if is_public and is_remote and not is_skipped:
             yield from ((owner, name, it) for name, it in methods.items() if name[0] != "_")
 
 

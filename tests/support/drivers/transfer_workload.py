@@ -12,6 +12,7 @@ from typing import Any
 from fakes.memory_registers import read_whole_log
 
 from dynamo_client import (
+    DELETE,
     Action,
     Field,
     Index,
@@ -39,7 +40,7 @@ def add(amount: int, token: str, account: Any) -> Any:
     balance = find_balance(account) + amount
     if balance < 0:
         raise Overdrawn()
-    return {"balance": balance, "token": token} if balance else None
+    return {"balance": balance, "token": token} if balance else DELETE
 
 
 def find_balance(account: Any) -> int:
