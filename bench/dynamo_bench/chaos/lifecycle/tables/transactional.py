@@ -20,6 +20,7 @@ from dynamo_bench.chaos.lifecycle.tables.client import (
     require_equal,
 )
 from dynamo_client import (
+    DELETE,
     Action,
     CursorTooOld,
     Field,
@@ -78,10 +79,11 @@ class TransactionalClient(TableClient):
         return LogReader(self._transactions, info.log)
 
     async def _replace(self, key: str, item: dict[str, Any] | None) -> None:
+        new = DELETE if item is None else item
         if len(keys := list_twins(key)) == 1:
-            await self._table.update(key, lambda _: item)
+            await self._table.update(key, lambda _: new)
         else:
-            await self._transactions.write([Action(self._table, k, lambda _: item) for k in keys])
+            await self._transactions.write([Action(self._table, k, lambda _: new) for k in keys])
 
 
 class LogReader:
