@@ -187,6 +187,7 @@ class Order(_message.Message):
     PLACED_MS_FIELD_NUMBER: _builtins.int
     BREAKDOWN_FIELD_NUMBER: _builtins.int
     SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_NAME_FIELD_NUMBER: _builtins.int
     PAYMENTS_FIELD_NUMBER: _builtins.int
     REFUNDS_FIELD_NUMBER: _builtins.int
     RETURNS_FIELD_NUMBER: _builtins.int
@@ -213,6 +214,8 @@ class Order(_message.Message):
     placed_ms: _builtins.int
     """Unix milliseconds, by the checkout process's clock."""
     shipping_option: _builtins.str
+    shipping_option_name: _builtins.str
+    """The option's name at the time of purchase. May be empty."""
     choreographed: _builtins.bool
     """Set by checkout: consumers of the order's events capture and ship it."""
     number: _builtins.str
@@ -299,6 +302,7 @@ class Order(_message.Message):
         placed_ms: _builtins.int = ...,
         breakdown: _pricing_pb2.Breakdown | None = ...,
         shipping_option: _builtins.str = ...,
+        shipping_option_name: _builtins.str = ...,
         payments: _abc.Iterable[Global___PaymentShare] | None = ...,
         refunds: _abc.Iterable[Global___PaymentShare] | None = ...,
         returns: _abc.Iterable[Global___OrderReturn] | None = ...,
@@ -317,7 +321,7 @@ class Order(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total", "tracking", b"tracking"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "lost_refunds", b"lost_refunds", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "lost_refunds", b"lost_refunds", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "shipping_option_name", b"shipping_option_name", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

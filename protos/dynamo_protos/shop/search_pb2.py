@@ -26,7 +26,7 @@ from dynamo_protos.shop import catalog_pb2 as dynamo__protos_dot_shop_dot_catalo
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/search.proto\x12\x07shop.v1\x1a dynamo_protos/shop/catalog.proto\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xc9\x02\n\rSearchRequest\x12\r\n\x05query\x18\x01 \x01(\t\x12\x12\n\ncategories\x18\x02 \x03(\t\x12\x0e\n\x06\x62rands\x18\x03 \x03(\t\x12\x12\n\nattributes\x18\x04 \x03(\t\x12!\n\tmin_price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\tmax_price\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x04sort\x18\x07 \x01(\x0e\x32\x13.shop.v1.SearchSort\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x12\n\npage_token\x18\t \x01(\t\x12\x0f\n\x07user_id\x18\n \x01(\t\x12\x0e\n\x06market\x18\x0b \x01(\t\x12\x18\n\x10\x61ll_facet_values\x18\x0c \x01(\x08\x12\x13\n\x0bomit_facets\x18\r \x01(\x08\x12\x15\n\revery_variant\x18\x0e \x01(\x08\"\xa6\x02\n\x0eSearchResponse\x12 \n\x04hits\x18\x01 \x03(\x0b\x32\x12.shop.v1.SearchHit\x12\r\n\x05total\x18\x02 \x01(\x03\x12\x17\n\x0fnext_page_token\x18\x03 \x01(\t\x12\'\n\ncategories\x18\x04 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12#\n\x06\x62rands\x18\x05 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12\'\n\nattributes\x18\x06 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12\x17\n\x0f\x63orrected_query\x18\x07 \x01(\t\x12\x10\n\x08\x64\x65graded\x18\x08 \x01(\x08\x12\x15\n\rgrouped_total\x18\t \x01(\x03\x12\x11\n\testimated\x18\n \x01(\x08\"\xc3\x01\n\tSearchHit\x12!\n\x07product\x18\x01 \x01(\x0b\x32\x10.shop.v1.Product\x12\r\n\x05score\x18\x02 \x01(\x01\x12\x30\n\x07\x66\x61\x63tors\x18\x03 \x03(\x0b\x32\x1f.shop.v1.SearchHit.FactorsEntry\x12\x10\n\x08sold_out\x18\x04 \x01(\x08\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\x02\x1a.\n\x0c\x46\x61\x63torsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"T\n\nFacetCount\x12\r\n\x05value\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x15\n\rgrouped_count\x18\x03 \x01(\x03\x12\x11\n\testimated\x18\x04 \x01(\x08\"\\\n\x17ListAlternativesRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x15\n\rwith_variants\x18\x02 \x01(\x08\x12\x15\n\ronly_sold_out\x18\x03 \x01(\x08\"E\n\x0c\x41lternatives\x12\"\n\x08variants\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x11\n\toffer_ids\x18\x02 \x03(\t\"0\n\x19GetIndexedProductsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\" \n\x0eSuggestRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\"8\n\x0fSuggestResponse\x12\x13\n\x0bsuggestions\x18\x01 \x03(\t\x12\x10\n\x08\x64\x65graded\x18\x02 \x01(\x08\"\'\n\x15GetIndexStatusRequest\x12\x0e\n\x06verify\x18\x01 \x01(\x08\"w\n\x0bIndexStatus\x12\x10\n\x08products\x18\x01 \x01(\x03\x12\x10\n\x08\x62uilding\x18\x02 \x01(\x08\x12\x14\n\x0cindex_digest\x18\x03 \x01(\t\x12\x16\n\x0e\x63\x61talog_digest\x18\x04 \x01(\t\x12\x16\n\x0e\x63urrency_codes\x18\x05 \x03(\t\"\x15\n\x13RebuildIndexRequest\"\x16\n\x14RebuildIndexResponse*\x8a\x01\n\nSearchSort\x12\x1b\n\x17SEARCH_SORT_UNSPECIFIED\x10\x00\x12\x1f\n\x1bSEARCH_SORT_PRICE_ASCENDING\x10\x01\x12 \n\x1cSEARCH_SORT_PRICE_DESCENDING\x10\x02\x12\x1c\n\x18SEARCH_SORT_BEST_SELLING\x10\x03\x32\xc7\x03\n\rSearchService\x12\x39\n\x06Search\x12\x16.shop.v1.SearchRequest\x1a\x17.shop.v1.SearchResponse\x12[\n\x12GetIndexedProducts\x12\".shop.v1.GetIndexedProductsRequest\x1a!.shop.v1.BatchGetProductsResponse\x12K\n\x10ListAlternatives\x12 .shop.v1.ListAlternativesRequest\x1a\x15.shop.v1.Alternatives\x12<\n\x07Suggest\x12\x17.shop.v1.SuggestRequest\x1a\x18.shop.v1.SuggestResponse\x12\x46\n\x0eGetIndexStatus\x12\x1e.shop.v1.GetIndexStatusRequest\x1a\x14.shop.v1.IndexStatus\x12K\n\x0cRebuildIndex\x12\x1c.shop.v1.RebuildIndexRequest\x1a\x1d.shop.v1.RebuildIndexResponseB-\n\x07shop.v1B\x10SearchOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/search.proto\x12\x07shop.v1\x1a dynamo_protos/shop/catalog.proto\x1a\x1f\x64ynamo_protos/shop/common.proto\"\xc9\x02\n\rSearchRequest\x12\r\n\x05query\x18\x01 \x01(\t\x12\x12\n\ncategories\x18\x02 \x03(\t\x12\x0e\n\x06\x62rands\x18\x03 \x03(\t\x12\x12\n\nattributes\x18\x04 \x03(\t\x12!\n\tmin_price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\tmax_price\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x04sort\x18\x07 \x01(\x0e\x32\x13.shop.v1.SearchSort\x12\r\n\x05limit\x18\x08 \x01(\x05\x12\x12\n\npage_token\x18\t \x01(\t\x12\x0f\n\x07user_id\x18\n \x01(\t\x12\x0e\n\x06market\x18\x0b \x01(\t\x12\x18\n\x10\x61ll_facet_values\x18\x0c \x01(\x08\x12\x13\n\x0bomit_facets\x18\r \x01(\x08\x12\x15\n\revery_variant\x18\x0e \x01(\x08\"\xa6\x02\n\x0eSearchResponse\x12 \n\x04hits\x18\x01 \x03(\x0b\x32\x12.shop.v1.SearchHit\x12\r\n\x05total\x18\x02 \x01(\x03\x12\x17\n\x0fnext_page_token\x18\x03 \x01(\t\x12\'\n\ncategories\x18\x04 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12#\n\x06\x62rands\x18\x05 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12\'\n\nattributes\x18\x06 \x03(\x0b\x32\x13.shop.v1.FacetCount\x12\x17\n\x0f\x63orrected_query\x18\x07 \x01(\t\x12\x10\n\x08\x64\x65graded\x18\x08 \x01(\x08\x12\x15\n\rgrouped_total\x18\t \x01(\x03\x12\x11\n\testimated\x18\n \x01(\x08\"\xc3\x01\n\tSearchHit\x12!\n\x07product\x18\x01 \x01(\x0b\x32\x10.shop.v1.Product\x12\r\n\x05score\x18\x02 \x01(\x01\x12\x30\n\x07\x66\x61\x63tors\x18\x03 \x03(\x0b\x32\x1f.shop.v1.SearchHit.FactorsEntry\x12\x10\n\x08sold_out\x18\x04 \x01(\x08\x12\x10\n\x08\x66\x65\x61tures\x18\x05 \x03(\x02\x1a.\n\x0c\x46\x61\x63torsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"T\n\nFacetCount\x12\r\n\x05value\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x15\n\rgrouped_count\x18\x03 \x01(\x03\x12\x11\n\testimated\x18\x04 \x01(\x08\"\\\n\x17ListAlternativesRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\x12\x15\n\rwith_variants\x18\x02 \x01(\x08\x12\x15\n\ronly_sold_out\x18\x03 \x01(\x08\"[\n\x0c\x41lternatives\x12\"\n\x08variants\x18\x01 \x03(\x0b\x32\x10.shop.v1.Product\x12\x11\n\toffer_ids\x18\x02 \x03(\t\x12\x14\n\x0csold_out_ids\x18\x03 \x03(\t\"0\n\x19GetIndexedProductsRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\" \n\x0eSuggestRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\"8\n\x0fSuggestResponse\x12\x13\n\x0bsuggestions\x18\x01 \x03(\t\x12\x10\n\x08\x64\x65graded\x18\x02 \x01(\x08\"\'\n\x15GetIndexStatusRequest\x12\x0e\n\x06verify\x18\x01 \x01(\x08\"w\n\x0bIndexStatus\x12\x10\n\x08products\x18\x01 \x01(\x03\x12\x10\n\x08\x62uilding\x18\x02 \x01(\x08\x12\x14\n\x0cindex_digest\x18\x03 \x01(\t\x12\x16\n\x0e\x63\x61talog_digest\x18\x04 \x01(\t\x12\x16\n\x0e\x63urrency_codes\x18\x05 \x03(\t\"\x15\n\x13RebuildIndexRequest\"\x16\n\x14RebuildIndexResponse*\x8a\x01\n\nSearchSort\x12\x1b\n\x17SEARCH_SORT_UNSPECIFIED\x10\x00\x12\x1f\n\x1bSEARCH_SORT_PRICE_ASCENDING\x10\x01\x12 \n\x1cSEARCH_SORT_PRICE_DESCENDING\x10\x02\x12\x1c\n\x18SEARCH_SORT_BEST_SELLING\x10\x03\x32\xc7\x03\n\rSearchService\x12\x39\n\x06Search\x12\x16.shop.v1.SearchRequest\x1a\x17.shop.v1.SearchResponse\x12[\n\x12GetIndexedProducts\x12\".shop.v1.GetIndexedProductsRequest\x1a!.shop.v1.BatchGetProductsResponse\x12K\n\x10ListAlternatives\x12 .shop.v1.ListAlternativesRequest\x1a\x15.shop.v1.Alternatives\x12<\n\x07Suggest\x12\x17.shop.v1.SuggestRequest\x1a\x18.shop.v1.SuggestResponse\x12\x46\n\x0eGetIndexStatus\x12\x1e.shop.v1.GetIndexStatusRequest\x1a\x14.shop.v1.IndexStatus\x12K\n\x0cRebuildIndex\x12\x1c.shop.v1.RebuildIndexRequest\x1a\x1d.shop.v1.RebuildIndexResponseB-\n\x07shop.v1B\x10SearchOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,8 +36,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\020SearchOuterClassZ\020dynamo-kv/shopv1'
   _globals['_SEARCHHIT_FACTORSENTRY']._loaded_options = None
   _globals['_SEARCHHIT_FACTORSENTRY']._serialized_options = b'8\001'
-  _globals['_SEARCHSORT']._serialized_start=1541
-  _globals['_SEARCHSORT']._serialized_end=1679
+  _globals['_SEARCHSORT']._serialized_start=1563
+  _globals['_SEARCHSORT']._serialized_end=1701
   _globals['_SEARCHREQUEST']._serialized_start=112
   _globals['_SEARCHREQUEST']._serialized_end=441
   _globals['_SEARCHRESPONSE']._serialized_start=444
@@ -51,21 +51,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTALTERNATIVESREQUEST']._serialized_start=1024
   _globals['_LISTALTERNATIVESREQUEST']._serialized_end=1116
   _globals['_ALTERNATIVES']._serialized_start=1118
-  _globals['_ALTERNATIVES']._serialized_end=1187
-  _globals['_GETINDEXEDPRODUCTSREQUEST']._serialized_start=1189
-  _globals['_GETINDEXEDPRODUCTSREQUEST']._serialized_end=1237
-  _globals['_SUGGESTREQUEST']._serialized_start=1239
-  _globals['_SUGGESTREQUEST']._serialized_end=1271
-  _globals['_SUGGESTRESPONSE']._serialized_start=1273
-  _globals['_SUGGESTRESPONSE']._serialized_end=1329
-  _globals['_GETINDEXSTATUSREQUEST']._serialized_start=1331
-  _globals['_GETINDEXSTATUSREQUEST']._serialized_end=1370
-  _globals['_INDEXSTATUS']._serialized_start=1372
-  _globals['_INDEXSTATUS']._serialized_end=1491
-  _globals['_REBUILDINDEXREQUEST']._serialized_start=1493
-  _globals['_REBUILDINDEXREQUEST']._serialized_end=1514
-  _globals['_REBUILDINDEXRESPONSE']._serialized_start=1516
-  _globals['_REBUILDINDEXRESPONSE']._serialized_end=1538
-  _globals['_SEARCHSERVICE']._serialized_start=1682
-  _globals['_SEARCHSERVICE']._serialized_end=2137
+  _globals['_ALTERNATIVES']._serialized_end=1209
+  _globals['_GETINDEXEDPRODUCTSREQUEST']._serialized_start=1211
+  _globals['_GETINDEXEDPRODUCTSREQUEST']._serialized_end=1259
+  _globals['_SUGGESTREQUEST']._serialized_start=1261
+  _globals['_SUGGESTREQUEST']._serialized_end=1293
+  _globals['_SUGGESTRESPONSE']._serialized_start=1295
+  _globals['_SUGGESTRESPONSE']._serialized_end=1351
+  _globals['_GETINDEXSTATUSREQUEST']._serialized_start=1353
+  _globals['_GETINDEXSTATUSREQUEST']._serialized_end=1392
+  _globals['_INDEXSTATUS']._serialized_start=1394
+  _globals['_INDEXSTATUS']._serialized_end=1513
+  _globals['_REBUILDINDEXREQUEST']._serialized_start=1515
+  _globals['_REBUILDINDEXREQUEST']._serialized_end=1536
+  _globals['_REBUILDINDEXRESPONSE']._serialized_start=1538
+  _globals['_REBUILDINDEXRESPONSE']._serialized_end=1560
+  _globals['_SEARCHSERVICE']._serialized_start=1704
+  _globals['_SEARCHSERVICE']._serialized_end=2159
 # @@protoc_insertion_point(module_scope)

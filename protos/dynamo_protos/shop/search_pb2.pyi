@@ -314,6 +314,7 @@ class Alternatives(_message.Message):
 
     VARIANTS_FIELD_NUMBER: _builtins.int
     OFFER_IDS_FIELD_NUMBER: _builtins.int
+    SOLD_OUT_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def variants(self) -> _containers.RepeatedCompositeFieldContainer[_catalog_pb2.Product]:
         """Up to 250 of each group, with only their id, group, attributes and price."""
@@ -322,15 +323,20 @@ class Alternatives(_message.Message):
     def offer_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Sellers' offers of the products, whether or not they are in stock."""
 
+    @_builtins.property
+    def sold_out_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `product_ids` that the index marks as sold out."""
+
     def __init__(
         self,
         *,
         variants: _abc.Iterable[_catalog_pb2.Product] | None = ...,
         offer_ids: _abc.Iterable[_builtins.str] | None = ...,
+        sold_out_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offer_ids", b"offer_ids", "variants", b"variants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offer_ids", b"offer_ids", "sold_out_ids", b"sold_out_ids", "variants", b"variants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

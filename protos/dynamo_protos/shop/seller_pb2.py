@@ -23,10 +23,11 @@ _sym_db = _symbol_database.Default()
 
 
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
+from dynamo_protos.shop import order_pb2 as dynamo__protos_dot_shop_dot_order__pb2
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/seller.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a dynamo_protos/shop/privacy.proto\"}\n\x06Seller\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x1a\n\rcommission_bp\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x16\n\tsuspended\x18\x04 \x01(\x08H\x01\x88\x01\x01\x42\x10\n\x0e_commission_bpB\x0c\n\n_suspended\"3\n\x10PutSellerRequest\x12\x1f\n\x06seller\x18\x01 \x01(\x0b\x32\x0f.shop.v1.Seller\"%\n\x10GetSellerRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\"7\n\x12ListSellersRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"P\n\x13ListSellersResponse\x12 \n\x07sellers\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Seller\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\"\x87\x01\n\x05Offer\x12\x10\n\x08offer_id\x18\x01 \x01(\t\x12\x11\n\tseller_id\x18\x02 \x01(\t\x12\x13\n\x0bseller_name\x18\x03 \x01(\t\x12\x12\n\nproduct_id\x18\x04 \x01(\t\x12\x1d\n\x05price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x11\n\tavailable\x18\x06 \x01(\x03\"W\n\x0fPutOfferRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x1d\n\x05price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\";\n\x12\x44\x65leteOfferRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\"\x15\n\x13\x44\x65leteOfferResponse\"h\n\x17\x41\x64justOfferStockRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\ndifference\x18\x03 \x01(\x03\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"O\n\x17ListSellerOffersRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"S\n\x18ListSellerOffersResponse\x12\x1e\n\x06offers\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Offer\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\'\n\x11ListOffersRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"H\n\x12ListOffersResponse\x12\x1e\n\x06offers\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Offer\x12\x12\n\nbuy_box_id\x18\x02 \x01(\t\":\n\x07Posting\x12\x0f\n\x07\x61\x63\x63ount\x18\x01 \x01(\t\x12\x1e\n\x06\x61mount\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\"\x8d\x01\n\x0bSellerEntry\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12&\n\x04kind\x18\x02 \x01(\x0e\x32\x18.shop.v1.SellerEntryKind\x12\x11\n\treference\x18\x03 \x01(\t\x12\"\n\x08postings\x18\x04 \x03(\x0b\x32\x10.shop.v1.Posting\x12\r\n\x05\x61t_ms\x18\x05 \x01(\x03\"d\n\x16GetSellerLedgerRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x14\n\x0conly_payouts\x18\x04 \x01(\x08\"}\n\x17GetSellerLedgerResponse\x12\"\n\x08\x62\x61lances\x18\x01 \x03(\x0b\x32\x10.shop.v1.Posting\x12%\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x14.shop.v1.SellerEntry\x12\x17\n\x0fnext_page_token\x18\x03 \x01(\t\"R\n\x13\x43reatePayoutRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x11\n\tpayout_id\x18\x02 \x01(\t\x12\x15\n\rcurrency_code\x18\x03 \x01(\t*\xb3\x01\n\x0fSellerEntryKind\x12!\n\x1dSELLER_ENTRY_KIND_UNSPECIFIED\x10\x00\x12\x1a\n\x16SELLER_ENTRY_KIND_SALE\x10\x01\x12\x1e\n\x1aSELLER_ENTRY_KIND_REVERSAL\x10\x02\x12\x1c\n\x18SELLER_ENTRY_KIND_PAYOUT\x10\x03\x12#\n\x1fSELLER_ENTRY_KIND_REINSTATEMENT\x10\x04\x32\xc7\x06\n\rSellerService\x12\x37\n\tPutSeller\x12\x19.shop.v1.PutSellerRequest\x1a\x0f.shop.v1.Seller\x12\x37\n\tGetSeller\x12\x19.shop.v1.GetSellerRequest\x1a\x0f.shop.v1.Seller\x12H\n\x0bListSellers\x12\x1b.shop.v1.ListSellersRequest\x1a\x1c.shop.v1.ListSellersResponse\x12\x34\n\x08PutOffer\x12\x18.shop.v1.PutOfferRequest\x1a\x0e.shop.v1.Offer\x12H\n\x0b\x44\x65leteOffer\x12\x1b.shop.v1.DeleteOfferRequest\x1a\x1c.shop.v1.DeleteOfferResponse\x12\x44\n\x10\x41\x64justOfferStock\x12 .shop.v1.AdjustOfferStockRequest\x1a\x0e.shop.v1.Offer\x12W\n\x10ListSellerOffers\x12 .shop.v1.ListSellerOffersRequest\x1a!.shop.v1.ListSellerOffersResponse\x12\x45\n\nListOffers\x12\x1a.shop.v1.ListOffersRequest\x1a\x1b.shop.v1.ListOffersResponse\x12T\n\x0fGetSellerLedger\x12\x1f.shop.v1.GetSellerLedgerRequest\x1a .shop.v1.GetSellerLedgerResponse\x12\x42\n\x0c\x43reatePayout\x12\x1c.shop.v1.CreatePayoutRequest\x1a\x14.shop.v1.SellerEntry\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB-\n\x07shop.v1B\x10SellerOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x64ynamo_protos/shop/seller.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\x1a\x1e\x64ynamo_protos/shop/order.proto\x1a dynamo_protos/shop/privacy.proto\"}\n\x06Seller\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x1a\n\rcommission_bp\x18\x03 \x01(\x05H\x00\x88\x01\x01\x12\x16\n\tsuspended\x18\x04 \x01(\x08H\x01\x88\x01\x01\x42\x10\n\x0e_commission_bpB\x0c\n\n_suspended\"3\n\x10PutSellerRequest\x12\x1f\n\x06seller\x18\x01 \x01(\x0b\x32\x0f.shop.v1.Seller\"%\n\x10GetSellerRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\"7\n\x12ListSellersRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\x0c\"P\n\x13ListSellersResponse\x12 \n\x07sellers\x18\x01 \x03(\x0b\x32\x0f.shop.v1.Seller\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\x0c\"\x87\x01\n\x05Offer\x12\x10\n\x08offer_id\x18\x01 \x01(\t\x12\x11\n\tseller_id\x18\x02 \x01(\t\x12\x13\n\x0bseller_name\x18\x03 \x01(\t\x12\x12\n\nproduct_id\x18\x04 \x01(\t\x12\x1d\n\x05price\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x11\n\tavailable\x18\x06 \x01(\x03\"\x7f\n\x0fPutOfferRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x1d\n\x05price\x18\x03 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x12\n\ndifference\x18\x05 \x01(\x03\";\n\x12\x44\x65leteOfferRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\"\x15\n\x13\x44\x65leteOfferResponse\"h\n\x17\x41\x64justOfferStockRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\x12\x12\n\ndifference\x18\x03 \x01(\x03\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"O\n\x17ListSellerOffersRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"S\n\x18ListSellerOffersResponse\x12\x1e\n\x06offers\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Offer\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\'\n\x11ListOffersRequest\x12\x12\n\nproduct_id\x18\x01 \x01(\t\"H\n\x12ListOffersResponse\x12\x1e\n\x06offers\x18\x01 \x03(\x0b\x32\x0e.shop.v1.Offer\x12\x12\n\nbuy_box_id\x18\x02 \x01(\t\":\n\x07Posting\x12\x0f\n\x07\x61\x63\x63ount\x18\x01 \x01(\t\x12\x1e\n\x06\x61mount\x18\x02 \x01(\x0b\x32\x0e.shop.v1.Money\"\xd9\x01\n\x0bSellerEntry\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12&\n\x04kind\x18\x02 \x01(\x0e\x32\x18.shop.v1.SellerEntryKind\x12\x11\n\treference\x18\x03 \x01(\t\x12\"\n\x08postings\x18\x04 \x03(\x0b\x32\x10.shop.v1.Posting\x12\r\n\x05\x61t_ms\x18\x05 \x01(\x03\x12\'\n\x0fpayable_balance\x18\x06 \x01(\x0b\x32\x0e.shop.v1.Money\x12!\n\x05lines\x18\x07 \x03(\x0b\x32\x12.shop.v1.OrderLine\"d\n\x16GetSellerLedgerRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\r\n\x05limit\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\x14\n\x0conly_payouts\x18\x04 \x01(\x08\"}\n\x17GetSellerLedgerResponse\x12\"\n\x08\x62\x61lances\x18\x01 \x03(\x0b\x32\x10.shop.v1.Posting\x12%\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x14.shop.v1.SellerEntry\x12\x17\n\x0fnext_page_token\x18\x03 \x01(\t\"R\n\x13\x43reatePayoutRequest\x12\x11\n\tseller_id\x18\x01 \x01(\t\x12\x11\n\tpayout_id\x18\x02 \x01(\t\x12\x15\n\rcurrency_code\x18\x03 \x01(\t*\xb3\x01\n\x0fSellerEntryKind\x12!\n\x1dSELLER_ENTRY_KIND_UNSPECIFIED\x10\x00\x12\x1a\n\x16SELLER_ENTRY_KIND_SALE\x10\x01\x12\x1e\n\x1aSELLER_ENTRY_KIND_REVERSAL\x10\x02\x12\x1c\n\x18SELLER_ENTRY_KIND_PAYOUT\x10\x03\x12#\n\x1fSELLER_ENTRY_KIND_REINSTATEMENT\x10\x04\x32\xc7\x06\n\rSellerService\x12\x37\n\tPutSeller\x12\x19.shop.v1.PutSellerRequest\x1a\x0f.shop.v1.Seller\x12\x37\n\tGetSeller\x12\x19.shop.v1.GetSellerRequest\x1a\x0f.shop.v1.Seller\x12H\n\x0bListSellers\x12\x1b.shop.v1.ListSellersRequest\x1a\x1c.shop.v1.ListSellersResponse\x12\x34\n\x08PutOffer\x12\x18.shop.v1.PutOfferRequest\x1a\x0e.shop.v1.Offer\x12H\n\x0b\x44\x65leteOffer\x12\x1b.shop.v1.DeleteOfferRequest\x1a\x1c.shop.v1.DeleteOfferResponse\x12\x44\n\x10\x41\x64justOfferStock\x12 .shop.v1.AdjustOfferStockRequest\x1a\x0e.shop.v1.Offer\x12W\n\x10ListSellerOffers\x12 .shop.v1.ListSellerOffersRequest\x1a!.shop.v1.ListSellerOffersResponse\x12\x45\n\nListOffers\x12\x1a.shop.v1.ListOffersRequest\x1a\x1b.shop.v1.ListOffersResponse\x12T\n\x0fGetSellerLedger\x12\x1f.shop.v1.GetSellerLedgerRequest\x1a .shop.v1.GetSellerLedgerResponse\x12\x42\n\x0c\x43reatePayout\x12\x1c.shop.v1.CreatePayoutRequest\x1a\x14.shop.v1.SellerEntry\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB-\n\x07shop.v1B\x10SellerOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,46 +35,46 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynamo_protos.shop.seller_p
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\020SellerOuterClassZ\020dynamo-kv/shopv1'
-  _globals['_SELLERENTRYKIND']._serialized_start=1685
-  _globals['_SELLERENTRYKIND']._serialized_end=1864
-  _globals['_SELLER']._serialized_start=111
-  _globals['_SELLER']._serialized_end=236
-  _globals['_PUTSELLERREQUEST']._serialized_start=238
-  _globals['_PUTSELLERREQUEST']._serialized_end=289
-  _globals['_GETSELLERREQUEST']._serialized_start=291
-  _globals['_GETSELLERREQUEST']._serialized_end=328
-  _globals['_LISTSELLERSREQUEST']._serialized_start=330
-  _globals['_LISTSELLERSREQUEST']._serialized_end=385
-  _globals['_LISTSELLERSRESPONSE']._serialized_start=387
-  _globals['_LISTSELLERSRESPONSE']._serialized_end=467
-  _globals['_OFFER']._serialized_start=470
-  _globals['_OFFER']._serialized_end=605
-  _globals['_PUTOFFERREQUEST']._serialized_start=607
-  _globals['_PUTOFFERREQUEST']._serialized_end=694
-  _globals['_DELETEOFFERREQUEST']._serialized_start=696
-  _globals['_DELETEOFFERREQUEST']._serialized_end=755
-  _globals['_DELETEOFFERRESPONSE']._serialized_start=757
-  _globals['_DELETEOFFERRESPONSE']._serialized_end=778
-  _globals['_ADJUSTOFFERSTOCKREQUEST']._serialized_start=780
-  _globals['_ADJUSTOFFERSTOCKREQUEST']._serialized_end=884
-  _globals['_LISTSELLEROFFERSREQUEST']._serialized_start=886
-  _globals['_LISTSELLEROFFERSREQUEST']._serialized_end=965
-  _globals['_LISTSELLEROFFERSRESPONSE']._serialized_start=967
-  _globals['_LISTSELLEROFFERSRESPONSE']._serialized_end=1050
-  _globals['_LISTOFFERSREQUEST']._serialized_start=1052
-  _globals['_LISTOFFERSREQUEST']._serialized_end=1091
-  _globals['_LISTOFFERSRESPONSE']._serialized_start=1093
-  _globals['_LISTOFFERSRESPONSE']._serialized_end=1165
-  _globals['_POSTING']._serialized_start=1167
-  _globals['_POSTING']._serialized_end=1225
-  _globals['_SELLERENTRY']._serialized_start=1228
-  _globals['_SELLERENTRY']._serialized_end=1369
-  _globals['_GETSELLERLEDGERREQUEST']._serialized_start=1371
-  _globals['_GETSELLERLEDGERREQUEST']._serialized_end=1471
-  _globals['_GETSELLERLEDGERRESPONSE']._serialized_start=1473
-  _globals['_GETSELLERLEDGERRESPONSE']._serialized_end=1598
-  _globals['_CREATEPAYOUTREQUEST']._serialized_start=1600
-  _globals['_CREATEPAYOUTREQUEST']._serialized_end=1682
-  _globals['_SELLERSERVICE']._serialized_start=1867
-  _globals['_SELLERSERVICE']._serialized_end=2706
+  _globals['_SELLERENTRYKIND']._serialized_start=1833
+  _globals['_SELLERENTRYKIND']._serialized_end=2012
+  _globals['_SELLER']._serialized_start=143
+  _globals['_SELLER']._serialized_end=268
+  _globals['_PUTSELLERREQUEST']._serialized_start=270
+  _globals['_PUTSELLERREQUEST']._serialized_end=321
+  _globals['_GETSELLERREQUEST']._serialized_start=323
+  _globals['_GETSELLERREQUEST']._serialized_end=360
+  _globals['_LISTSELLERSREQUEST']._serialized_start=362
+  _globals['_LISTSELLERSREQUEST']._serialized_end=417
+  _globals['_LISTSELLERSRESPONSE']._serialized_start=419
+  _globals['_LISTSELLERSRESPONSE']._serialized_end=499
+  _globals['_OFFER']._serialized_start=502
+  _globals['_OFFER']._serialized_end=637
+  _globals['_PUTOFFERREQUEST']._serialized_start=639
+  _globals['_PUTOFFERREQUEST']._serialized_end=766
+  _globals['_DELETEOFFERREQUEST']._serialized_start=768
+  _globals['_DELETEOFFERREQUEST']._serialized_end=827
+  _globals['_DELETEOFFERRESPONSE']._serialized_start=829
+  _globals['_DELETEOFFERRESPONSE']._serialized_end=850
+  _globals['_ADJUSTOFFERSTOCKREQUEST']._serialized_start=852
+  _globals['_ADJUSTOFFERSTOCKREQUEST']._serialized_end=956
+  _globals['_LISTSELLEROFFERSREQUEST']._serialized_start=958
+  _globals['_LISTSELLEROFFERSREQUEST']._serialized_end=1037
+  _globals['_LISTSELLEROFFERSRESPONSE']._serialized_start=1039
+  _globals['_LISTSELLEROFFERSRESPONSE']._serialized_end=1122
+  _globals['_LISTOFFERSREQUEST']._serialized_start=1124
+  _globals['_LISTOFFERSREQUEST']._serialized_end=1163
+  _globals['_LISTOFFERSRESPONSE']._serialized_start=1165
+  _globals['_LISTOFFERSRESPONSE']._serialized_end=1237
+  _globals['_POSTING']._serialized_start=1239
+  _globals['_POSTING']._serialized_end=1297
+  _globals['_SELLERENTRY']._serialized_start=1300
+  _globals['_SELLERENTRY']._serialized_end=1517
+  _globals['_GETSELLERLEDGERREQUEST']._serialized_start=1519
+  _globals['_GETSELLERLEDGERREQUEST']._serialized_end=1619
+  _globals['_GETSELLERLEDGERRESPONSE']._serialized_start=1621
+  _globals['_GETSELLERLEDGERRESPONSE']._serialized_end=1746
+  _globals['_CREATEPAYOUTREQUEST']._serialized_start=1748
+  _globals['_CREATEPAYOUTREQUEST']._serialized_end=1830
+  _globals['_SELLERSERVICE']._serialized_start=2015
+  _globals['_SELLERSERVICE']._serialized_end=2854
 # @@protoc_insertion_point(module_scope)

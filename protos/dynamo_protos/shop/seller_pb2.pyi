@@ -9,6 +9,7 @@ Customers put that id in their cart.
 
 from collections import abc as _abc
 from dynamo_protos.shop import common_pb2 as _common_pb2
+from dynamo_protos.shop import order_pb2 as _order_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
@@ -217,8 +218,14 @@ class PutOfferRequest(_message.Message):
     SELLER_ID_FIELD_NUMBER: _builtins.int
     PRODUCT_ID_FIELD_NUMBER: _builtins.int
     PRICE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    DIFFERENCE_FIELD_NUMBER: _builtins.int
     seller_id: _builtins.str
     product_id: _builtins.str
+    request_id: _builtins.str
+    """Makes a repeat safe. Required with `difference`."""
+    difference: _builtins.int
+    """Optional: units to add, or to remove if negative. If they are refused, the price stays too."""
     @_builtins.property
     def price(self) -> _common_pb2.Money:
         """Positive, in the product's currency."""
@@ -229,10 +236,12 @@ class PutOfferRequest(_message.Message):
         seller_id: _builtins.str = ...,
         product_id: _builtins.str = ...,
         price: _common_pb2.Money | None = ...,
+        request_id: _builtins.str = ...,
+        difference: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["price", b"price"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["price", b"price", "product_id", b"product_id", "seller_id", b"seller_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["difference", b"difference", "price", b"price", "product_id", b"product_id", "request_id", b"request_id", "seller_id", b"seller_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -435,6 +444,8 @@ class SellerEntry(_message.Message):
     REFERENCE_FIELD_NUMBER: _builtins.int
     POSTINGS_FIELD_NUMBER: _builtins.int
     AT_MS_FIELD_NUMBER: _builtins.int
+    PAYABLE_BALANCE_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Counts from 1 without gaps."""
     kind: Global___SellerEntryKind.ValueType
@@ -446,6 +457,14 @@ class SellerEntry(_message.Message):
     def postings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Posting]:
         """They add up to zero."""
 
+    @_builtins.property
+    def payable_balance(self) -> _common_pb2.Money:
+        """The balance of `payable` after this entry, in the entry's currency."""
+
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[_order_pb2.OrderLine]:
+        """Of a sale: the seller's lines of the order. Empty while the order cannot be read."""
+
     def __init__(
         self,
         *,
@@ -454,10 +473,12 @@ class SellerEntry(_message.Message):
         reference: _builtins.str = ...,
         postings: _abc.Iterable[Global___Posting] | None = ...,
         at_ms: _builtins.int = ...,
+        payable_balance: _common_pb2.Money | None = ...,
+        lines: _abc.Iterable[_order_pb2.OrderLine] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["payable_balance", b"payable_balance"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "kind", b"kind", "postings", b"postings", "reference", b"reference", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "kind", b"kind", "lines", b"lines", "payable_balance", b"payable_balance", "postings", b"postings", "reference", b"reference", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

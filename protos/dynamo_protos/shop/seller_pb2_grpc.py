@@ -121,15 +121,15 @@ class SellerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PutOffer(self, request, context):
-        """Creates or replaces a seller's offer for a catalog product. FAILED_PRECONDITION with reason
-        SELLER_SUSPENDED.
+        """Creates a seller's offer for a catalog product, or changes its price. An offer that was
+        withdrawn starts again without units. FAILED_PRECONDITION with reason SELLER_SUSPENDED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteOffer(self, request, context):
-        """Withdraws an offer. Idempotent. Its stock is kept.
+        """Withdraws an offer. Idempotent. Purchases that hold its units can still complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

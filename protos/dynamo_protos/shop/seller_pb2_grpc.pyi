@@ -42,11 +42,11 @@ class SellerServiceStub:
     ListSellers: _grpc.UnaryUnaryMultiCallable[_seller_pb2.ListSellersRequest, _seller_pb2.ListSellersResponse]
     """Returns a page of sellers in unspecified order."""
     PutOffer: _grpc.UnaryUnaryMultiCallable[_seller_pb2.PutOfferRequest, _seller_pb2.Offer]
-    """Creates or replaces a seller's offer for a catalog product. FAILED_PRECONDITION with reason
-    SELLER_SUSPENDED.
+    """Creates a seller's offer for a catalog product, or changes its price. An offer that was
+    withdrawn starts again without units. FAILED_PRECONDITION with reason SELLER_SUSPENDED.
     """
     DeleteOffer: _grpc.UnaryUnaryMultiCallable[_seller_pb2.DeleteOfferRequest, _seller_pb2.DeleteOfferResponse]
-    """Withdraws an offer. Idempotent. Its stock is kept."""
+    """Withdraws an offer. Idempotent. Purchases that hold its units can still complete."""
     AdjustOfferStock: _grpc.UnaryUnaryMultiCallable[_seller_pb2.AdjustOfferStockRequest, _seller_pb2.Offer]
     """Adds units to an offer's stock, or removes them."""
     ListSellerOffers: _grpc.UnaryUnaryMultiCallable[_seller_pb2.ListSellerOffersRequest, _seller_pb2.ListSellerOffersResponse]
@@ -72,11 +72,11 @@ class SellerServiceAsyncStub(SellerServiceStub):
     ListSellers: _aio.UnaryUnaryMultiCallable[_seller_pb2.ListSellersRequest, _seller_pb2.ListSellersResponse]  # type: ignore[assignment]
     """Returns a page of sellers in unspecified order."""
     PutOffer: _aio.UnaryUnaryMultiCallable[_seller_pb2.PutOfferRequest, _seller_pb2.Offer]  # type: ignore[assignment]
-    """Creates or replaces a seller's offer for a catalog product. FAILED_PRECONDITION with reason
-    SELLER_SUSPENDED.
+    """Creates a seller's offer for a catalog product, or changes its price. An offer that was
+    withdrawn starts again without units. FAILED_PRECONDITION with reason SELLER_SUSPENDED.
     """
     DeleteOffer: _aio.UnaryUnaryMultiCallable[_seller_pb2.DeleteOfferRequest, _seller_pb2.DeleteOfferResponse]  # type: ignore[assignment]
-    """Withdraws an offer. Idempotent. Its stock is kept."""
+    """Withdraws an offer. Idempotent. Purchases that hold its units can still complete."""
     AdjustOfferStock: _aio.UnaryUnaryMultiCallable[_seller_pb2.AdjustOfferStockRequest, _seller_pb2.Offer]  # type: ignore[assignment]
     """Adds units to an offer's stock, or removes them."""
     ListSellerOffers: _aio.UnaryUnaryMultiCallable[_seller_pb2.ListSellerOffersRequest, _seller_pb2.ListSellerOffersResponse]  # type: ignore[assignment]
@@ -123,8 +123,8 @@ class SellerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _seller_pb2.PutOfferRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_seller_pb2.Offer, _abc.Awaitable[_seller_pb2.Offer]]:
-        """Creates or replaces a seller's offer for a catalog product. FAILED_PRECONDITION with reason
-        SELLER_SUSPENDED.
+        """Creates a seller's offer for a catalog product, or changes its price. An offer that was
+        withdrawn starts again without units. FAILED_PRECONDITION with reason SELLER_SUSPENDED.
         """
 
     @_abc_1.abstractmethod
@@ -133,7 +133,7 @@ class SellerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _seller_pb2.DeleteOfferRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_seller_pb2.DeleteOfferResponse, _abc.Awaitable[_seller_pb2.DeleteOfferResponse]]:
-        """Withdraws an offer. Idempotent. Its stock is kept."""
+        """Withdraws an offer. Idempotent. Purchases that hold its units can still complete."""
 
     @_abc_1.abstractmethod
     def AdjustOfferStock(

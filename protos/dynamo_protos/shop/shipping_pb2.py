@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/shipping.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x88\x01\n\x0fGetQuoteRequest\x12!\n\x07\x61\x64\x64ress\x18\x01 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x03 \x01(\t\x12\x14\n\x0cweight_grams\x18\x04 \x01(\x03\x12\x0e\n\x06member\x18\x05 \x01(\x08\"l\n\x10GetQuoteResponse\x12\x1c\n\x04\x63ost\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0e\n\x06option\x18\x02 \x01(\t\x12\x15\n\rearliest_date\x18\x03 \x01(\t\x12\x13\n\x0blatest_date\x18\x04 \x01(\t\"A\n\x13ListOptionsResponse\x12*\n\x07options\x18\x01 \x03(\x0b\x32\x19.shop.v1.GetQuoteResponse\")\n\x0fGetRatesRequest\x12\x16\n\x0eonly_time_zone\x18\x01 \x01(\x08\"\xae\x01\n\rShippingRates\x12$\n\x05zones\x18\x01 \x03(\x0b\x32\x15.shop.v1.ShippingZone\x12$\n\x05rates\x18\x02 \x03(\x0b\x32\x15.shop.v1.ShippingRate\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12%\n\x06routes\x18\x04 \x03(\x0b\x32\x15.shop.v1.CarrierRoute\x12\x17\n\x0f\x65xpected_sha256\x18\x05 \x01(\t\"=\n\x0c\x43\x61rrierRoute\x12\x0f\n\x07\x63\x61rrier\x18\x01 \x01(\t\x12\x0e\n\x06option\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\"H\n\x0cShippingZone\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tcountries\x18\x02 \x03(\t\x12\x17\n\x0fpostal_prefixes\x18\x03 \x03(\t\"\xd3\x01\n\x0cShippingRate\x12\x0e\n\x06option\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x18\n\x10max_weight_grams\x18\x03 \x01(\x03\x12\x1c\n\x04\x63ost\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12#\n\x0b\x63ost_per_kg\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x10\n\x08min_days\x18\x06 \x01(\x05\x12\x10\n\x08max_days\x18\x07 \x01(\x05\x12\x0e\n\x06\x63utoff\x18\x08 \x01(\t\x12\x14\n\x0cmembers_only\x18\t \x01(\x08\"}\n\x15\x43reateShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x04 \x01(\t\",\n\x15\x43\x61ncelShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\"#\n\x0cTrackRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\"K\n\rReportRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.ShipmentState\"\x85\x01\n\x0e\x43\x61rrierWebhook\x12\x35\n\x07headers\x18\x01 \x03(\x0b\x32$.shop.v1.CarrierWebhook.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x9a\x01\n\x08Shipment\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12\x13\n\x0btracking_id\x18\x02 \x01(\t\x12%\n\x05state\x18\x03 \x01(\x0e\x32\x16.shop.v1.ShipmentState\x12\x1c\n\x05lines\x18\x04 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x05 \x01(\t\x12\x0f\n\x07\x63\x61rrier\x18\x06 \x01(\t*\xa6\x01\n\rShipmentState\x12\x1e\n\x1aSHIPMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SHIPMENT_STATE_CREATED\x10\x01\x12\x1d\n\x19SHIPMENT_STATE_IN_TRANSIT\x10\x02\x12\x1c\n\x18SHIPMENT_STATE_DELIVERED\x10\x03\x12\x1c\n\x18SHIPMENT_STATE_CANCELLED\x10\x04\x32\xc3\x04\n\x0fShippingService\x12?\n\x08GetQuote\x12\x18.shop.v1.GetQuoteRequest\x1a\x19.shop.v1.GetQuoteResponse\x12\x45\n\x0bListOptions\x12\x18.shop.v1.GetQuoteRequest\x1a\x1c.shop.v1.ListOptionsResponse\x12<\n\x08GetRates\x12\x18.shop.v1.GetRatesRequest\x1a\x16.shop.v1.ShippingRates\x12:\n\x08PutRates\x12\x16.shop.v1.ShippingRates\x1a\x16.shop.v1.ShippingRates\x12\x43\n\x0e\x43reateShipment\x12\x1e.shop.v1.CreateShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x43\n\x0e\x43\x61ncelShipment\x12\x1e.shop.v1.CancelShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x31\n\x05Track\x12\x15.shop.v1.TrackRequest\x1a\x11.shop.v1.Shipment\x12\x33\n\x06Report\x12\x16.shop.v1.ReportRequest\x1a\x11.shop.v1.Shipment\x12<\n\x0eReceiveWebhook\x12\x17.shop.v1.CarrierWebhook\x1a\x11.shop.v1.ShipmentB%\n\x07shop.v1B\x08ShippingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/shipping.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"\x88\x01\n\x0fGetQuoteRequest\x12!\n\x07\x61\x64\x64ress\x18\x01 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x03 \x01(\t\x12\x14\n\x0cweight_grams\x18\x04 \x01(\x03\x12\x0e\n\x06member\x18\x05 \x01(\x08\"\x81\x01\n\x10GetQuoteResponse\x12\x1c\n\x04\x63ost\x18\x01 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x0e\n\x06option\x18\x02 \x01(\t\x12\x15\n\rearliest_date\x18\x03 \x01(\t\x12\x13\n\x0blatest_date\x18\x04 \x01(\t\x12\x13\n\x0boption_name\x18\x05 \x01(\t\"A\n\x13ListOptionsResponse\x12*\n\x07options\x18\x01 \x03(\x0b\x32\x19.shop.v1.GetQuoteResponse\")\n\x0fGetRatesRequest\x12\x16\n\x0eonly_time_zone\x18\x01 \x01(\x08\"\xae\x01\n\rShippingRates\x12$\n\x05zones\x18\x01 \x03(\x0b\x32\x15.shop.v1.ShippingZone\x12$\n\x05rates\x18\x02 \x03(\x0b\x32\x15.shop.v1.ShippingRate\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12%\n\x06routes\x18\x04 \x03(\x0b\x32\x15.shop.v1.CarrierRoute\x12\x17\n\x0f\x65xpected_sha256\x18\x05 \x01(\t\"=\n\x0c\x43\x61rrierRoute\x12\x0f\n\x07\x63\x61rrier\x18\x01 \x01(\t\x12\x0e\n\x06option\x18\x02 \x01(\t\x12\x0c\n\x04zone\x18\x03 \x01(\t\"\x82\x01\n\x0cShippingZone\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tcountries\x18\x02 \x03(\t\x12\x17\n\x0fpostal_prefixes\x18\x03 \x03(\t\x12\x15\n\x08inherits\x18\x04 \x01(\x08H\x00\x88\x01\x01\x12\x14\n\x0c\x64isplay_name\x18\x05 \x01(\tB\x0b\n\t_inherits\"\xe8\x01\n\x0cShippingRate\x12\x0e\n\x06option\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x18\n\x10max_weight_grams\x18\x03 \x01(\x03\x12\x1c\n\x04\x63ost\x18\x04 \x01(\x0b\x32\x0e.shop.v1.Money\x12#\n\x0b\x63ost_per_kg\x18\x05 \x01(\x0b\x32\x0e.shop.v1.Money\x12\x10\n\x08min_days\x18\x06 \x01(\x05\x12\x10\n\x08max_days\x18\x07 \x01(\x05\x12\x0e\n\x06\x63utoff\x18\x08 \x01(\t\x12\x14\n\x0cmembers_only\x18\t \x01(\x08\x12\x13\n\x0boption_name\x18\n \x01(\t\"}\n\x15\x43reateShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x04 \x01(\t\",\n\x15\x43\x61ncelShipmentRequest\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\"#\n\x0cTrackRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\"K\n\rReportRequest\x12\x13\n\x0btracking_id\x18\x01 \x01(\t\x12%\n\x05state\x18\x02 \x01(\x0e\x32\x16.shop.v1.ShipmentState\"\x85\x01\n\x0e\x43\x61rrierWebhook\x12\x35\n\x07headers\x18\x01 \x03(\x0b\x32$.shop.v1.CarrierWebhook.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x02 \x01(\x0c\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x9a\x01\n\x08Shipment\x12\x13\n\x0bshipment_id\x18\x01 \x01(\t\x12\x13\n\x0btracking_id\x18\x02 \x01(\t\x12%\n\x05state\x18\x03 \x01(\x0e\x32\x16.shop.v1.ShipmentState\x12\x1c\n\x05lines\x18\x04 \x03(\x0b\x32\r.shop.v1.Line\x12\x0e\n\x06option\x18\x05 \x01(\t\x12\x0f\n\x07\x63\x61rrier\x18\x06 \x01(\t*\xa6\x01\n\rShipmentState\x12\x1e\n\x1aSHIPMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n\x16SHIPMENT_STATE_CREATED\x10\x01\x12\x1d\n\x19SHIPMENT_STATE_IN_TRANSIT\x10\x02\x12\x1c\n\x18SHIPMENT_STATE_DELIVERED\x10\x03\x12\x1c\n\x18SHIPMENT_STATE_CANCELLED\x10\x04\x32\xc3\x04\n\x0fShippingService\x12?\n\x08GetQuote\x12\x18.shop.v1.GetQuoteRequest\x1a\x19.shop.v1.GetQuoteResponse\x12\x45\n\x0bListOptions\x12\x18.shop.v1.GetQuoteRequest\x1a\x1c.shop.v1.ListOptionsResponse\x12<\n\x08GetRates\x12\x18.shop.v1.GetRatesRequest\x1a\x16.shop.v1.ShippingRates\x12:\n\x08PutRates\x12\x16.shop.v1.ShippingRates\x1a\x16.shop.v1.ShippingRates\x12\x43\n\x0e\x43reateShipment\x12\x1e.shop.v1.CreateShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x43\n\x0e\x43\x61ncelShipment\x12\x1e.shop.v1.CancelShipmentRequest\x1a\x11.shop.v1.Shipment\x12\x31\n\x05Track\x12\x15.shop.v1.TrackRequest\x1a\x11.shop.v1.Shipment\x12\x33\n\x06Report\x12\x16.shop.v1.ReportRequest\x1a\x11.shop.v1.Shipment\x12<\n\x0eReceiveWebhook\x12\x17.shop.v1.CarrierWebhook\x1a\x11.shop.v1.ShipmentB%\n\x07shop.v1B\x08ShippingZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,38 +35,38 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\010ShippingZ\020dynamo-kv/shopv1'
   _globals['_CARRIERWEBHOOK_HEADERSENTRY']._loaded_options = None
   _globals['_CARRIERWEBHOOK_HEADERSENTRY']._serialized_options = b'8\001'
-  _globals['_SHIPMENTSTATE']._serialized_start=1547
-  _globals['_SHIPMENTSTATE']._serialized_end=1713
+  _globals['_SHIPMENTSTATE']._serialized_start=1649
+  _globals['_SHIPMENTSTATE']._serialized_end=1815
   _globals['_GETQUOTEREQUEST']._serialized_start=80
   _globals['_GETQUOTEREQUEST']._serialized_end=216
-  _globals['_GETQUOTERESPONSE']._serialized_start=218
-  _globals['_GETQUOTERESPONSE']._serialized_end=326
-  _globals['_LISTOPTIONSRESPONSE']._serialized_start=328
-  _globals['_LISTOPTIONSRESPONSE']._serialized_end=393
-  _globals['_GETRATESREQUEST']._serialized_start=395
-  _globals['_GETRATESREQUEST']._serialized_end=436
-  _globals['_SHIPPINGRATES']._serialized_start=439
-  _globals['_SHIPPINGRATES']._serialized_end=613
-  _globals['_CARRIERROUTE']._serialized_start=615
-  _globals['_CARRIERROUTE']._serialized_end=676
-  _globals['_SHIPPINGZONE']._serialized_start=678
-  _globals['_SHIPPINGZONE']._serialized_end=750
-  _globals['_SHIPPINGRATE']._serialized_start=753
-  _globals['_SHIPPINGRATE']._serialized_end=964
-  _globals['_CREATESHIPMENTREQUEST']._serialized_start=966
-  _globals['_CREATESHIPMENTREQUEST']._serialized_end=1091
-  _globals['_CANCELSHIPMENTREQUEST']._serialized_start=1093
-  _globals['_CANCELSHIPMENTREQUEST']._serialized_end=1137
-  _globals['_TRACKREQUEST']._serialized_start=1139
-  _globals['_TRACKREQUEST']._serialized_end=1174
-  _globals['_REPORTREQUEST']._serialized_start=1176
-  _globals['_REPORTREQUEST']._serialized_end=1251
-  _globals['_CARRIERWEBHOOK']._serialized_start=1254
-  _globals['_CARRIERWEBHOOK']._serialized_end=1387
-  _globals['_CARRIERWEBHOOK_HEADERSENTRY']._serialized_start=1341
-  _globals['_CARRIERWEBHOOK_HEADERSENTRY']._serialized_end=1387
-  _globals['_SHIPMENT']._serialized_start=1390
-  _globals['_SHIPMENT']._serialized_end=1544
-  _globals['_SHIPPINGSERVICE']._serialized_start=1716
-  _globals['_SHIPPINGSERVICE']._serialized_end=2295
+  _globals['_GETQUOTERESPONSE']._serialized_start=219
+  _globals['_GETQUOTERESPONSE']._serialized_end=348
+  _globals['_LISTOPTIONSRESPONSE']._serialized_start=350
+  _globals['_LISTOPTIONSRESPONSE']._serialized_end=415
+  _globals['_GETRATESREQUEST']._serialized_start=417
+  _globals['_GETRATESREQUEST']._serialized_end=458
+  _globals['_SHIPPINGRATES']._serialized_start=461
+  _globals['_SHIPPINGRATES']._serialized_end=635
+  _globals['_CARRIERROUTE']._serialized_start=637
+  _globals['_CARRIERROUTE']._serialized_end=698
+  _globals['_SHIPPINGZONE']._serialized_start=701
+  _globals['_SHIPPINGZONE']._serialized_end=831
+  _globals['_SHIPPINGRATE']._serialized_start=834
+  _globals['_SHIPPINGRATE']._serialized_end=1066
+  _globals['_CREATESHIPMENTREQUEST']._serialized_start=1068
+  _globals['_CREATESHIPMENTREQUEST']._serialized_end=1193
+  _globals['_CANCELSHIPMENTREQUEST']._serialized_start=1195
+  _globals['_CANCELSHIPMENTREQUEST']._serialized_end=1239
+  _globals['_TRACKREQUEST']._serialized_start=1241
+  _globals['_TRACKREQUEST']._serialized_end=1276
+  _globals['_REPORTREQUEST']._serialized_start=1278
+  _globals['_REPORTREQUEST']._serialized_end=1353
+  _globals['_CARRIERWEBHOOK']._serialized_start=1356
+  _globals['_CARRIERWEBHOOK']._serialized_end=1489
+  _globals['_CARRIERWEBHOOK_HEADERSENTRY']._serialized_start=1443
+  _globals['_CARRIERWEBHOOK_HEADERSENTRY']._serialized_end=1489
+  _globals['_SHIPMENT']._serialized_start=1492
+  _globals['_SHIPMENT']._serialized_end=1646
+  _globals['_SHIPPINGSERVICE']._serialized_start=1818
+  _globals['_SHIPPINGSERVICE']._serialized_end=2397
 # @@protoc_insertion_point(module_scope)

@@ -85,10 +85,13 @@ class GetQuoteResponse(_message.Message):
     OPTION_FIELD_NUMBER: _builtins.int
     EARLIEST_DATE_FIELD_NUMBER: _builtins.int
     LATEST_DATE_FIELD_NUMBER: _builtins.int
+    OPTION_NAME_FIELD_NUMBER: _builtins.int
     option: _builtins.str
     earliest_date: _builtins.str
     """Estimated delivery dates, as YYYY-MM-DD in the table's time zone."""
     latest_date: _builtins.str
+    option_name: _builtins.str
+    """From the option's rates. May be empty."""
     @_builtins.property
     def cost(self) -> _common_pb2.Money: ...
     def __init__(
@@ -98,10 +101,11 @@ class GetQuoteResponse(_message.Message):
         option: _builtins.str = ...,
         earliest_date: _builtins.str = ...,
         latest_date: _builtins.str = ...,
+        option_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "earliest_date", b"earliest_date", "latest_date", b"latest_date", "option", b"option"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "earliest_date", b"earliest_date", "latest_date", b"latest_date", "option", b"option", "option_name", b"option_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -164,15 +168,19 @@ class ShippingRates(_message.Message):
     """
     @_builtins.property
     def zones(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingZone]:
-        """An address belongs to the matching zone with the longest postal prefix, then the fewest countries."""
+        """Of the zones that match an address, the most specific has the longest postal prefix, then the
+        fewest countries.
+        """
 
     @_builtins.property
     def rates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippingRate]:
-        """An option uses its first rate that matches the zone, weight and membership."""
+        """Each option uses the most specific zone that has a rate for the parcel's weight, membership and
+        time of day. The first such rate that has this zone, or no zone, applies.
+        """
 
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___CarrierRoute]:
-        """A shipment goes to the carrier of the first route that matches, or else to the default one."""
+        """Chosen like a rate. A shipment without a route goes to the default carrier."""
 
     def __init__(
         self,
@@ -226,7 +234,16 @@ class ShippingZone(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     COUNTRIES_FIELD_NUMBER: _builtins.int
     POSTAL_PREFIXES_FIELD_NUMBER: _builtins.int
+    INHERITS_FIELD_NUMBER: _builtins.int
+    DISPLAY_NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    inherits: _builtins.bool
+    """Whether the rates and routes of larger zones apply where this zone has none. Those without a
+    zone always do. If unset in PutRates, a stored zone keeps its value and a new one gets true.
+    Unset in a stored zone means false.
+    """
+    display_name: _builtins.str
+    """Optional, up to 64 characters: what pages show instead of `name`."""
     @_builtins.property
     def countries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names or ISO 3166 codes."""
@@ -241,12 +258,16 @@ class ShippingZone(_message.Message):
         name: _builtins.str = ...,
         countries: _abc.Iterable[_builtins.str] | None = ...,
         postal_prefixes: _abc.Iterable[_builtins.str] | None = ...,
+        inherits: _builtins.bool | None = ...,
+        display_name: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_inherits", b"_inherits", "inherits", b"inherits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["countries", b"countries", "name", b"name", "postal_prefixes", b"postal_prefixes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_inherits", b"_inherits", "countries", b"countries", "display_name", b"display_name", "inherits", b"inherits", "name", b"name", "postal_prefixes", b"postal_prefixes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__inherits: _TypeAlias = _typing.Literal["inherits"]  # noqa: Y015
+    _WhichOneofArgType__inherits: _TypeAlias = _typing.Literal["_inherits", b"_inherits"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__inherits) -> _WhichOneofReturnType__inherits | None: ...
 
 Global___ShippingZone: _TypeAlias = ShippingZone  # noqa: Y015
 
@@ -263,6 +284,7 @@ class ShippingRate(_message.Message):
     MAX_DAYS_FIELD_NUMBER: _builtins.int
     CUTOFF_FIELD_NUMBER: _builtins.int
     MEMBERS_ONLY_FIELD_NUMBER: _builtins.int
+    OPTION_NAME_FIELD_NUMBER: _builtins.int
     option: _builtins.str
     zone: _builtins.str
     """Empty matches every address."""
@@ -274,6 +296,10 @@ class ShippingRate(_message.Message):
     cutoff: _builtins.str
     """HH:MM. Later orders leave the next day, and a rate with max_days 0 is not offered."""
     members_only: _builtins.bool
+    option_name: _builtins.str
+    """Optional, up to 64 characters: what customers see instead of `option`. The first name among an
+    option's rates applies to all of them.
+    """
     @_builtins.property
     def cost(self) -> _common_pb2.Money:
         """All costs of a table are in one currency, which the shop must be able to convert."""
@@ -294,10 +320,11 @@ class ShippingRate(_message.Message):
         max_days: _builtins.int = ...,
         cutoff: _builtins.str = ...,
         members_only: _builtins.bool = ...,
+        option_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "cost_per_kg", b"cost_per_kg"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "cost_per_kg", b"cost_per_kg", "cutoff", b"cutoff", "max_days", b"max_days", "max_weight_grams", b"max_weight_grams", "members_only", b"members_only", "min_days", b"min_days", "option", b"option", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cost", b"cost", "cost_per_kg", b"cost_per_kg", "cutoff", b"cutoff", "max_days", b"max_days", "max_weight_grams", b"max_weight_grams", "members_only", b"members_only", "min_days", b"min_days", "option", b"option", "option_name", b"option_name", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import common_pb2 as dynamo__protos_dot_shop_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/warehouse.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"e\n\tWarehouse\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08latitude\x18\x03 \x01(\x01\x12\x11\n\tlongitude\x18\x04 \x01(\x01\x12\x0f\n\x07regions\x18\x05 \x03(\t\"<\n\x13PutWarehouseRequest\x12%\n\twarehouse\x18\x01 \x01(\x0b\x32\x12.shop.v1.Warehouse\"\x17\n\x15ListWarehousesRequest\"^\n\x16ListWarehousesResponse\x12&\n\nwarehouses\x18\x01 \x03(\x0b\x32\x12.shop.v1.Warehouse\x12\x1c\n\x14has_simulated_worker\x18\x02 \x01(\x08\"\\\n\x04Pick\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12 \n\x05state\x18\x03 \x01(\x0e\x32\x11.shop.v1.JobState\"\xfb\x01\n\x07PickJob\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12 \n\x05state\x18\x02 \x01(\x0e\x32\x11.shop.v1.JobState\x12\x1c\n\x05picks\x18\x03 \x03(\x0b\x32\r.shop.v1.Pick\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\'\n\x07returns\x18\x05 \x03(\x0b\x32\x16.shop.v1.ReturnReceipt\x12\x19\n\x11has_cancel_window\x18\x06 \x01(\x08\x12!\n\x07\x61\x64\x64ress\x18\x07 \x01(\x0b\x32\x10.shop.v1.Address\x12\x17\n\x0fshipping_option\x18\x08 \x01(\t\x12\x0c\n\x04hold\x18\t \x01(\t\"~\n\x10\x43reateJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x19\n\x11has_cancel_window\x18\x04 \x01(\x08\"\"\n\x10\x43\x61ncelJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\"[\n\x11\x41\x64vanceJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12 \n\x05state\x18\x02 \x01(\x0e\x32\x11.shop.v1.JobState\x12\x14\n\x0cwarehouse_id\x18\x03 \x01(\t\"\x1f\n\rGetJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\"J\n\x0fListJobsRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x03 \x01(\t\"K\n\x10ListJobsResponse\x12\x1e\n\x04jobs\x18\x01 \x03(\x0b\x32\x10.shop.v1.PickJob\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"+\n\x14\x43ountUnpackedRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"\x7f\n\x15\x43ountUnpackedResponse\x12\x38\n\x05units\x18\x01 \x03(\x0b\x32).shop.v1.CountUnpackedResponse.UnitsEntry\x1a,\n\nUnitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"}\n\x13ReceiveGoodsRequest\x12\x11\n\treturn_id\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\"\x8a\x01\n\rReturnReceipt\x12\x11\n\treturn_id\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x12\x11\n\trestocked\x18\x06 \x01(\x08*\x81\x01\n\x08JobState\x12\x19\n\x15JOB_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10JOB_STATE_QUEUED\x10\x01\x12\x15\n\x11JOB_STATE_PICKING\x10\x02\x12\x14\n\x10JOB_STATE_PACKED\x10\x03\x12\x17\n\x13JOB_STATE_CANCELLED\x10\x04\x32\xe3\x04\n\x10WarehouseService\x12@\n\x0cPutWarehouse\x12\x1c.shop.v1.PutWarehouseRequest\x1a\x12.shop.v1.Warehouse\x12Q\n\x0eListWarehouses\x12\x1e.shop.v1.ListWarehousesRequest\x1a\x1f.shop.v1.ListWarehousesResponse\x12\x38\n\tCreateJob\x12\x19.shop.v1.CreateJobRequest\x1a\x10.shop.v1.PickJob\x12\x38\n\tCancelJob\x12\x19.shop.v1.CancelJobRequest\x1a\x10.shop.v1.PickJob\x12:\n\nAdvanceJob\x12\x1a.shop.v1.AdvanceJobRequest\x1a\x10.shop.v1.PickJob\x12\x32\n\x06GetJob\x12\x16.shop.v1.GetJobRequest\x1a\x10.shop.v1.PickJob\x12?\n\x08ListJobs\x12\x18.shop.v1.ListJobsRequest\x1a\x19.shop.v1.ListJobsResponse\x12N\n\rCountUnpacked\x12\x1d.shop.v1.CountUnpackedRequest\x1a\x1e.shop.v1.CountUnpackedResponse\x12\x45\n\rReceiveReturn\x12\x1c.shop.v1.ReceiveGoodsRequest\x1a\x16.shop.v1.ReturnReceiptB0\n\x07shop.v1B\x13WarehouseOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"dynamo_protos/shop/warehouse.proto\x12\x07shop.v1\x1a\x1f\x64ynamo_protos/shop/common.proto\"e\n\tWarehouse\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08latitude\x18\x03 \x01(\x01\x12\x11\n\tlongitude\x18\x04 \x01(\x01\x12\x0f\n\x07regions\x18\x05 \x03(\t\"<\n\x13PutWarehouseRequest\x12%\n\twarehouse\x18\x01 \x01(\x0b\x32\x12.shop.v1.Warehouse\"\x17\n\x15ListWarehousesRequest\"^\n\x16ListWarehousesResponse\x12&\n\nwarehouses\x18\x01 \x03(\x0b\x32\x12.shop.v1.Warehouse\x12\x1c\n\x14has_simulated_worker\x18\x02 \x01(\x08\"\\\n\x04Pick\x12\x14\n\x0cwarehouse_id\x18\x01 \x01(\t\x12\x1c\n\x05lines\x18\x02 \x03(\x0b\x32\r.shop.v1.Line\x12 \n\x05state\x18\x03 \x01(\x0e\x32\x11.shop.v1.JobState\"\x99\x02\n\x07PickJob\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12 \n\x05state\x18\x02 \x01(\x0e\x32\x11.shop.v1.JobState\x12\x1c\n\x05picks\x18\x03 \x03(\x0b\x32\r.shop.v1.Pick\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\'\n\x07returns\x18\x05 \x03(\x0b\x32\x16.shop.v1.ReturnReceipt\x12\x19\n\x11has_cancel_window\x18\x06 \x01(\x08\x12!\n\x07\x61\x64\x64ress\x18\x07 \x01(\x0b\x32\x10.shop.v1.Address\x12\x17\n\x0fshipping_option\x18\x08 \x01(\t\x12\x1c\n\x14shipping_option_name\x18\n \x01(\t\x12\x0c\n\x04hold\x18\t \x01(\t\"~\n\x10\x43reateJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12!\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x10.shop.v1.Address\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x19\n\x11has_cancel_window\x18\x04 \x01(\x08\"\"\n\x10\x43\x61ncelJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\"[\n\x11\x41\x64vanceJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\x12 \n\x05state\x18\x02 \x01(\x0e\x32\x11.shop.v1.JobState\x12\x14\n\x0cwarehouse_id\x18\x03 \x01(\t\"\x1f\n\rGetJobRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\"J\n\x0fListJobsRequest\x12\r\n\x05limit\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x14\n\x0cwarehouse_id\x18\x03 \x01(\t\"K\n\x10ListJobsResponse\x12\x1e\n\x04jobs\x18\x01 \x03(\x0b\x32\x10.shop.v1.PickJob\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"+\n\x14\x43ountUnpackedRequest\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"\x7f\n\x15\x43ountUnpackedResponse\x12\x38\n\x05units\x18\x01 \x03(\x0b\x32).shop.v1.CountUnpackedResponse.UnitsEntry\x1a,\n\nUnitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"}\n\x13ReceiveGoodsRequest\x12\x11\n\treturn_id\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\"\x8a\x01\n\rReturnReceipt\x12\x11\n\treturn_id\x18\x01 \x01(\t\x12\x0e\n\x06job_id\x18\x02 \x01(\t\x12\x1c\n\x05lines\x18\x03 \x03(\x0b\x32\r.shop.v1.Line\x12\x14\n\x0cwarehouse_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x61maged\x18\x05 \x01(\x08\x12\x11\n\trestocked\x18\x06 \x01(\x08*\x81\x01\n\x08JobState\x12\x19\n\x15JOB_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10JOB_STATE_QUEUED\x10\x01\x12\x15\n\x11JOB_STATE_PICKING\x10\x02\x12\x14\n\x10JOB_STATE_PACKED\x10\x03\x12\x17\n\x13JOB_STATE_CANCELLED\x10\x04\x32\xe3\x04\n\x10WarehouseService\x12@\n\x0cPutWarehouse\x12\x1c.shop.v1.PutWarehouseRequest\x1a\x12.shop.v1.Warehouse\x12Q\n\x0eListWarehouses\x12\x1e.shop.v1.ListWarehousesRequest\x1a\x1f.shop.v1.ListWarehousesResponse\x12\x38\n\tCreateJob\x12\x19.shop.v1.CreateJobRequest\x1a\x10.shop.v1.PickJob\x12\x38\n\tCancelJob\x12\x19.shop.v1.CancelJobRequest\x1a\x10.shop.v1.PickJob\x12:\n\nAdvanceJob\x12\x1a.shop.v1.AdvanceJobRequest\x1a\x10.shop.v1.PickJob\x12\x32\n\x06GetJob\x12\x16.shop.v1.GetJobRequest\x1a\x10.shop.v1.PickJob\x12?\n\x08ListJobs\x12\x18.shop.v1.ListJobsRequest\x1a\x19.shop.v1.ListJobsResponse\x12N\n\rCountUnpacked\x12\x1d.shop.v1.CountUnpackedRequest\x1a\x1e.shop.v1.CountUnpackedResponse\x12\x45\n\rReceiveReturn\x12\x1c.shop.v1.ReceiveGoodsRequest\x1a\x16.shop.v1.ReturnReceiptB0\n\x07shop.v1B\x13WarehouseOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,8 +35,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._serialized_options = b'\n\007shop.v1B\023WarehouseOuterClassZ\020dynamo-kv/shopv1'
   _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._loaded_options = None
   _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._serialized_options = b'8\001'
-  _globals['_JOBSTATE']._serialized_start=1600
-  _globals['_JOBSTATE']._serialized_end=1729
+  _globals['_JOBSTATE']._serialized_start=1630
+  _globals['_JOBSTATE']._serialized_end=1759
   _globals['_WAREHOUSE']._serialized_start=80
   _globals['_WAREHOUSE']._serialized_end=181
   _globals['_PUTWAREHOUSEREQUEST']._serialized_start=183
@@ -48,29 +48,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PICK']._serialized_start=366
   _globals['_PICK']._serialized_end=458
   _globals['_PICKJOB']._serialized_start=461
-  _globals['_PICKJOB']._serialized_end=712
-  _globals['_CREATEJOBREQUEST']._serialized_start=714
-  _globals['_CREATEJOBREQUEST']._serialized_end=840
-  _globals['_CANCELJOBREQUEST']._serialized_start=842
-  _globals['_CANCELJOBREQUEST']._serialized_end=876
-  _globals['_ADVANCEJOBREQUEST']._serialized_start=878
-  _globals['_ADVANCEJOBREQUEST']._serialized_end=969
-  _globals['_GETJOBREQUEST']._serialized_start=971
-  _globals['_GETJOBREQUEST']._serialized_end=1002
-  _globals['_LISTJOBSREQUEST']._serialized_start=1004
-  _globals['_LISTJOBSREQUEST']._serialized_end=1078
-  _globals['_LISTJOBSRESPONSE']._serialized_start=1080
-  _globals['_LISTJOBSRESPONSE']._serialized_end=1155
-  _globals['_COUNTUNPACKEDREQUEST']._serialized_start=1157
-  _globals['_COUNTUNPACKEDREQUEST']._serialized_end=1200
-  _globals['_COUNTUNPACKEDRESPONSE']._serialized_start=1202
-  _globals['_COUNTUNPACKEDRESPONSE']._serialized_end=1329
-  _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._serialized_start=1285
-  _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._serialized_end=1329
-  _globals['_RECEIVEGOODSREQUEST']._serialized_start=1331
-  _globals['_RECEIVEGOODSREQUEST']._serialized_end=1456
-  _globals['_RETURNRECEIPT']._serialized_start=1459
-  _globals['_RETURNRECEIPT']._serialized_end=1597
-  _globals['_WAREHOUSESERVICE']._serialized_start=1732
-  _globals['_WAREHOUSESERVICE']._serialized_end=2343
+  _globals['_PICKJOB']._serialized_end=742
+  _globals['_CREATEJOBREQUEST']._serialized_start=744
+  _globals['_CREATEJOBREQUEST']._serialized_end=870
+  _globals['_CANCELJOBREQUEST']._serialized_start=872
+  _globals['_CANCELJOBREQUEST']._serialized_end=906
+  _globals['_ADVANCEJOBREQUEST']._serialized_start=908
+  _globals['_ADVANCEJOBREQUEST']._serialized_end=999
+  _globals['_GETJOBREQUEST']._serialized_start=1001
+  _globals['_GETJOBREQUEST']._serialized_end=1032
+  _globals['_LISTJOBSREQUEST']._serialized_start=1034
+  _globals['_LISTJOBSREQUEST']._serialized_end=1108
+  _globals['_LISTJOBSRESPONSE']._serialized_start=1110
+  _globals['_LISTJOBSRESPONSE']._serialized_end=1185
+  _globals['_COUNTUNPACKEDREQUEST']._serialized_start=1187
+  _globals['_COUNTUNPACKEDREQUEST']._serialized_end=1230
+  _globals['_COUNTUNPACKEDRESPONSE']._serialized_start=1232
+  _globals['_COUNTUNPACKEDRESPONSE']._serialized_end=1359
+  _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._serialized_start=1315
+  _globals['_COUNTUNPACKEDRESPONSE_UNITSENTRY']._serialized_end=1359
+  _globals['_RECEIVEGOODSREQUEST']._serialized_start=1361
+  _globals['_RECEIVEGOODSREQUEST']._serialized_end=1486
+  _globals['_RETURNRECEIPT']._serialized_start=1489
+  _globals['_RETURNRECEIPT']._serialized_end=1627
+  _globals['_WAREHOUSESERVICE']._serialized_start=1762
+  _globals['_WAREHOUSESERVICE']._serialized_end=2373
 # @@protoc_insertion_point(module_scope)

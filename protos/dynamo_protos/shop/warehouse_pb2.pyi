@@ -175,6 +175,7 @@ class PickJob(_message.Message):
     HAS_CANCEL_WINDOW_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     SHIPPING_OPTION_FIELD_NUMBER: _builtins.int
+    SHIPPING_OPTION_NAME_FIELD_NUMBER: _builtins.int
     HOLD_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     """The order id, which is also the id of its reservation."""
@@ -184,6 +185,7 @@ class PickJob(_message.Message):
     """Unix milliseconds."""
     has_cancel_window: _builtins.bool
     shipping_option: _builtins.str
+    shipping_option_name: _builtins.str
     hold: _builtins.str
     """Also from the order: why the job must not be packed, such as a chargeback."""
     @_builtins.property
@@ -207,11 +209,12 @@ class PickJob(_message.Message):
         has_cancel_window: _builtins.bool = ...,
         address: _common_pb2.Address | None = ...,
         shipping_option: _builtins.str = ...,
+        shipping_option_name: _builtins.str = ...,
         hold: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "created_ms", b"created_ms", "has_cancel_window", b"has_cancel_window", "hold", b"hold", "job_id", b"job_id", "picks", b"picks", "returns", b"returns", "shipping_option", b"shipping_option", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "created_ms", b"created_ms", "has_cancel_window", b"has_cancel_window", "hold", b"hold", "job_id", b"job_id", "picks", b"picks", "returns", b"returns", "shipping_option", b"shipping_option", "shipping_option_name", b"shipping_option_name", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,7 +1,7 @@
-"""The shipping zone of an address: the most specific one that matches it, in any stored order."""
+"""The shipping zones of an address, from the most specific to the largest, in any stored order."""
 
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, Protocol
 
 from dynamo_protos.shop.shipping_pb2 import ShippingZone
 from dynamo_shop.domain.places import compact, expand_places
@@ -13,6 +13,14 @@ class Area(NamedTuple):
     zone: str
     countries: frozenset[str]
     postal_prefix: str
+    inherits: bool
+
+
+class Zoned(Protocol):
+    """A rate or a carrier route."""
+
+    @property
+    def zone(self) -> str: ...
 
 
 def list_areas(zones: Iterable[ShippingZone]) -> list[Area]:
@@ -21,26 +29,54 @@ def list_areas(zones: Iterable[ShippingZone]) -> list[Area]:
     for zone in zones:
         countries = expand_places(zone.countries)
         areas += [
-            Area(zone.name, countries, compact(each)) for each in zone.postal_prefixes or [""]
+            Area(zone.name, countries, compact(each), zone.inherits)
+            for each in zone.postal_prefixes or [""]
         ]
     return sorted(areas, key=lambda area: (-len(area.postal_prefix), len(area.countries)))
 
 
-def find_zone(areas: Iterable[Area], country: str | None, postal_code: str) -> str:
-    """Return the name of the zone, or "" for none. `areas` is a result of `list_areas`."""
+def find_zones(areas: Iterable[Area], country: str | None, postal_code: str) -> list[str]:
+    """Return the names of the zones that an address can use. `areas` come from `list_areas`."""
     code = compact(postal_code)
+    zones = []
     for area in areas:
         if country in area.countries and code.startswith(area.postal_prefix):
-            return area.zone
-    return ""
+            zones.append(area.zone)
+            if not area.inherits:
+                break
+    return zones
+
+
+def choose_row[Row: Zoned](rows: Sequence[Row], zones: Iterable[str]) -> Row | None:
+    """Take the first of `zones` that has a row, and return the first row for it or for no zone."""
+    used = {row.zone for row in rows}
+    zone = next((each for each in zones if each in used), "")
+    return next((row for row in rows if row.zone in ("", zone)), None)
+
+
+def list_hidden_zones(zones: Sequence[ShippingZone]) -> dict[str, set[str]]:
+    """Return, for each zone that does not inherit, the larger zones that overlap it."""
+    areas = list_areas(zones)
+    hidden: dict[str, set[str]] = {zone.name: set() for zone in zones}
+    for at, area in enumerate(areas):
+        if not area.inherits:
+            hidden[area.zone].update(
+                other.zone
+                for other in areas[at + 1 :]
+                if other.zone != area.zone
+                and area.postal_prefix.startswith(other.postal_prefix)
+                and not area.countries.isdisjoint(other.countries)
+            )
+    return hidden
 
 
 def match_countries(zones: Iterable[ShippingZone]) -> dict[str, set[str]]:
-    """Return by zone name the countries in which some address belongs to that zone."""
+    """Return by zone name the countries in which some address can use that zone."""
     matched: dict[str, set[str]] = {}
     taken: dict[str, set[str]] = {}
     for area in list_areas(zones):
         others = taken.setdefault(area.postal_prefix, set())
         matched.setdefault(area.zone, set()).update(area.countries - others)
-        others |= area.countries
+        if not area.inherits:
+            others |= area.countries
     return matched

@@ -23,7 +23,7 @@ def load_text_templates(folder: str) -> Environment:
 
 
 def _describe_destination(order: Order) -> str:
-    option = order.shipping_option.replace("_", " ")
+    option = order.shipping_option_name or order.shipping_option.replace("_", " ")
     lines = [*format_address(order.address), " ".join(order.address.phone.split())]
     if not any(lines):
         return "It goes to the address that we know."

@@ -1,9 +1,11 @@
-"""The catalog ids of marketplace offers.
+"""The catalog ids of marketplace offers, and the details that an offer takes from its product.
 
 The id names the seller, so an order can be attributed without reading anything else.
 """
 
 import hashlib
+
+from dynamo_protos.shop.catalog_pb2 import Product
 
 SELLER_ID_CHARS_MAX = 44
 """Leaves room in an id for the prefix and the hash."""
@@ -35,3 +37,17 @@ def seller_of(product_id: str) -> str:
 
 def is_product_or_its_offer(id: str, product_id: str) -> bool:
     return id in (product_id, build_offer_id(seller_of(id), product_id))
+
+
+def copy_details(base: Product, offer: Product) -> None:
+    """Give an offer what carts, tax and shipping need of its product.
+
+    The seller's name is left out: it can change or be erased, and orders keep product names.
+    """
+    offer.name = f"{base.name} (marketplace)"
+    offer.picture = base.picture
+    offer.brand = base.brand
+    offer.weight_grams = base.weight_grams
+    offer.categories[:] = base.categories
+    del offer.listings[:]
+    offer.listings.extend(listing for listing in base.listings if listing.unavailable)

@@ -32,8 +32,9 @@ ROUTES = (
     _build_own_route(
         "PUT /api/seller/offers/{product_id}",
         "seller.PutOffer",
-        summary="Offer a product, or change your price.",
-        accept=("price",),
+        summary="Offer a product, or change your price and units.",
+        accept=("price", "difference"),
+        bind={**_OWN, "request_id": REQUEST_ID},
     ),
     _build_own_route(
         "DELETE /api/seller/offers/{product_id}", "seller.DeleteOffer", summary="Withdraw an offer."

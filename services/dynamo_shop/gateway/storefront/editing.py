@@ -7,7 +7,8 @@ alone takes the stored value, and one that two people changed is refused
 
 import base64
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from google.protobuf.message import Message
@@ -114,6 +115,17 @@ def require_money(form: Form, currency_code: str, name: str) -> dict[str, str]:
     if (money := form.parse_money(name, currency_code)) is None:
         raise invalid({name: "enter an amount; 0 means free"})
     return money
+
+
+@contextmanager
+def blame_stock_field(name: str) -> Iterator[None]:
+    """Show the inventory's refusal of an adjustment at this field, with its numbers."""
+    try:
+        yield
+    except HttpError as error:
+        if error.reason in ("HELD", "OUT_OF_STOCK", "FULL"):
+            raise invalid({name: str(error)}) from None
+        raise
 
 
 async def upload_image(view: View, name: str) -> str:

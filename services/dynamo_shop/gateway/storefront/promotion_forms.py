@@ -1,7 +1,7 @@
 """Convert between a promotion and the fields of its form, which have the API's names."""
 
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from datetime import tzinfo
 from functools import partial
 from typing import Any
@@ -10,6 +10,7 @@ from dynamo_protos.shop.pricing_pb2 import Promotion
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.places import find_country, name_place
 from dynamo_shop.domain.products.categories import join_conditions
+from dynamo_shop.domain.shipping_names import find_id
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, split_list
 from dynamo_shop.gateway.storefront.forms import Form
@@ -75,7 +76,7 @@ def parse_promotion(
     form: Form,
     changed: Collection[str],
     currencies: Mapping[str, str],
-    options: Sequence[str],
+    options: Mapping[str, str],
     zone: tzinfo,
 ) -> dict[str, Any]:
     """Return the changed fields as JSON, except the categories. Raises HttpError.
@@ -131,13 +132,13 @@ def _parse_count(form: Form, name: str) -> int:
     return count
 
 
-def _parse_options(form: Form, options: Sequence[str], name: str) -> list[str]:
-    """Also accept an option as the pages show it, such as `Same day` for `same_day`."""
-    by_label, chosen = {each.replace("_", " ").casefold(): each for each in options}, []
+def _parse_options(form: Form, options: Mapping[str, str], name: str) -> list[str]:
+    """Accept ids and names. `options` has the names by id."""
+    chosen = []
     for typed in split_list(form[name]):
-        option = typed if typed in options else by_label.get(typed.replace("_", " ").casefold())
+        option = find_id(typed, options)
         if option is None:
-            known = ", ".join(by_label)
+            known = ", ".join(each if "," not in each else id for id, each in options.items())
             raise invalid({name: f"there is no shipping option {typed[:64]!r}; use {known}"})
         chosen.append(option)
     return chosen

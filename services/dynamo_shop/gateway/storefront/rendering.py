@@ -20,6 +20,7 @@ from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, tot
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
 from dynamo_shop.domain.orders import items_total, owed_for
 from dynamo_shop.domain.places import list_country_names, name_country
+from dynamo_shop.domain.shipping_names import format_name
 from dynamo_shop.domain.time_zones import convert_time, format_document_date, format_time
 from dynamo_shop.gateway.storefront.artwork import (
     Artwork,
@@ -75,6 +76,7 @@ def load_templates() -> jinja2.Environment:
         "label": _format_label,
         "local": convert_time,
         "money": format_money,
+        "named": format_name,
         "number": "{:,}".format,
         "options": _render_options,
         "owed": _add_owed,

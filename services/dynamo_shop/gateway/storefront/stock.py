@@ -48,6 +48,17 @@ async def select_sold_out(view: View, products: Sequence[Product]) -> set[str]:
     return {id for id, availability in found.items() if availability.is_sold_out}
 
 
+async def recall_sold_out(view: View, ids: Iterable[str]) -> set[str]:
+    """Of the products whose stock the page could not read, return those that search marks as sold
+    out in the shop itself. Raises PeerFailed."""
+    unread = [id for id in dict.fromkeys(ids) if view.stocks.get(id) is None]
+    sold_out = set()
+    for batch in split_batches(unread, CATALOG_BATCH_SIZE):
+        found = await view.visit.call("search.ListAlternatives", product_ids=batch)
+        sold_out.update(found.sold_out_ids)
+    return sold_out
+
+
 async def read_stocks(view: View, ids: Iterable[str]) -> None:
     """Add these products to `view.stocks`, which a page reads only once. Raises PeerFailed."""
     unknown = [id for id in dict.fromkeys(ids) if id not in view.stocks]

@@ -23,7 +23,7 @@ from dynamo_shop.domain.ids import check_id, hash_message
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.products.groups import VARIANTS_MAX
 from dynamo_shop.domain.products.listings import apply_listing, parse_market
-from dynamo_shop.domain.products.offers import OFFER_OF, is_offer
+from dynamo_shop.domain.products.offers import OFFER_OF, copy_details, is_offer
 from dynamo_shop.runtime.calls import poll_rpc, read_rpc, write_rpc
 from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
@@ -264,11 +264,12 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         def is_sold(entry: Entry) -> bool:
             return (resolve_product(entry.values) or NOTHING.product).is_on_sale
 
-        token = request.page_token
+        token, deadline = request.page_token, Deadline(timeout_ms)
         entries, next_token = await scan_matching(self._table, is_sold, limit, token, timeout_ms)
-        products = [resolve_product(entry.values) for entry in entries]
+        stored = _render_on_sale(resolve_product(entry.values) for entry in entries)
+        products = await self._follow_bases(stored, "", deadline)
         return catalog_pb2.ListProductsResponse(
-            products=_render_on_sale(products), next_page_token=next_token
+            products=[each for each in products if not each.removed], next_page_token=next_token
         )
 
     @write_rpc
@@ -367,28 +368,34 @@ class CatalogService(catalog_pb2_grpc.CatalogServiceServicer):
         deadline: Deadline,
         ignore_schedules: bool = False,
     ) -> list[catalog_pb2.Product]:
-        """Apply the market's listings. An offer has its product's media, and is removed with it."""
         stored = await self._reader.read(product_ids, deadline, ignore_schedules)
-        listed = [apply_listing(each, market) for each in stored]
+        products = await self._follow_bases(stored, market, deadline)
+        return [apply_listing(each, market) for each in products]
+
+    async def _follow_bases(
+        self, stored: Sequence[catalog_pb2.Product], market: str, deadline: Deadline
+    ) -> list[catalog_pb2.Product]:
+        """Give each offer its product's current details and media, and remove it with it."""
+        products = list(stored)
         base_ids = {
             at: each.attributes[OFFER_OF]
-            for at, each in enumerate(listed)
+            for at, each in enumerate(products)
             if is_offer(each.product_id) and each.attributes.get(OFFER_OF)
         }
         if base_ids:
-            bases = await self._reader.read(
+            found = await self._reader.read(
                 sorted(set(base_ids.values())), deadline, ignore_schedules=True
             )
-            on_sale = {
-                each.product_id: each for each in bases if not apply_listing(each, market).removed
-            }
+            bases = {each.product_id: apply_listing(each, market) for each in found}
             for at, base_id in base_ids.items():
-                offer = listed[at] = deepcopy(listed[at])  # the cache owns the original
-                if base_id not in on_sale:
-                    offer.removed = True
-                elif not offer.media:
-                    offer.media.extend(on_sale[base_id].media)
-        return listed
+                offer = products[at] = deepcopy(products[at])  # the cache owns the original
+                base = bases.get(base_id)
+                offer.removed |= base is None or base.removed
+                if base is not None:
+                    copy_details(base, offer)
+                    if not offer.media:
+                        offer.media.extend(base.media)
+        return products
 
     async def _make_idempotent(
         self, request: Request, id: str, change: Change, deadline: Deadline

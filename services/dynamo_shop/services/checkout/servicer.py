@@ -304,6 +304,7 @@ class CheckoutService(checkout_pb2_grpc.CheckoutServiceServicer):
             placed_ms=now_ms,
             breakdown=quote.breakdown,
             shipping_option=request.shipping_option,
+            shipping_option_name=quote.delivery.option_name,
             payments=split_total(request, order_id, quote.total),
             choreographed=not self._host.peers.missing(events.PEER),
         )

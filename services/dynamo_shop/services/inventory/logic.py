@@ -176,6 +176,9 @@ class Stock(NamedTuple):
             return self
         check_quantity("quantity", abs(difference))
         changed = self._with_request(request_id, now_ms)._replace(on_hand=self.on_hand + difference)
+        if changed.on_hand < 0:
+            message = f"cannot remove {-difference:,}: there are only {self.on_hand:,} in stock"
+            raise FailedPrecondition("HELD", message)
         held = sum(hold.quantity for hold in self.holds.values())
         if changed.on_hand < held:
             raise FailedPrecondition(

@@ -229,6 +229,7 @@ def _build_invoice(
             placed_ms=order.placed_ms,
             lines=order.lines,
             shipping_option=order.shipping_option,
+            shipping_option_name=order.shipping_option_name,
             shipping_cost=order.shipping_cost,
             breakdown=order.breakdown if order.HasField("breakdown") else None,
             total=order.total,

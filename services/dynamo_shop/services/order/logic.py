@@ -32,6 +32,7 @@ from dynamo_shop.domain.orders import (
     refunded_total,
 )
 from dynamo_shop.domain.recipients import check_address_lengths
+from dynamo_shop.domain.shipping_names import check_name
 from dynamo_shop.services.order.history import extend_history
 from dynamo_shop.services.order.refund_requests import record_lost_refunds
 from dynamo_shop.services.order.returns import record_late_failure, settle_cancellation
@@ -81,6 +82,7 @@ def confirm_order(submitted: Order) -> Order:
         check_id("order.tracking_id", submitted.tracking_id)
     if submitted.shipping_option:
         check_id("order.shipping_option", submitted.shipping_option)
+    check_name("order.shipping_option_name", submitted.shipping_option_name)
     _check_total(submitted)
     _check_payments(submitted)
     order = Order()

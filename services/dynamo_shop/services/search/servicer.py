@@ -154,12 +154,15 @@ class SearchService(search_pb2_grpc.SearchServiceServicer):
         _check_product_count(request.product_ids)
         reader = self._get_reader()
         ids = list(request.product_ids)
+        sold_out_ids = [id for id in ids if hash_key(id) in self._signals.sold_out.keys]
         if request.only_sold_out:
-            ids = [id for id in ids if hash_key(id) in self._signals.sold_out.keys]
+            ids = sold_out_ids
         offer_ids = self._indexer.list_offers(ids)
         has_variants = ids and request.with_variants
         variants = await asyncio.to_thread(reader.list_variants, ids) if has_variants else []
-        return search_pb2.Alternatives(variants=variants, offer_ids=offer_ids)
+        return search_pb2.Alternatives(
+            variants=variants, offer_ids=offer_ids, sold_out_ids=sold_out_ids
+        )
 
     @read_rpc
     async def Suggest(

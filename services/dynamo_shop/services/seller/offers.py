@@ -7,6 +7,7 @@ whose product is missing.
 """
 
 import asyncio
+import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,11 +15,13 @@ from functools import partial
 from dynamo_client import DynamoError, Entry
 from dynamo_protos.shop import catalog_pb2, catalog_pb2_grpc, inventory_pb2, inventory_pb2_grpc
 from dynamo_protos.shop.common_pb2 import Money
-from dynamo_protos.shop.seller_pb2 import ListOffersResponse, Offer, Seller
+from dynamo_protos.shop.seller_pb2 import ListOffersResponse, Offer, PutOfferRequest, Seller
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, ShopError
+from dynamo_shop.domain.ids import hash_text
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.products.offers import OFFER_OF, build_offer_id, is_offer
-from dynamo_shop.runtime.peers import call_peer
+from dynamo_shop.domain.products.offers import OFFER_OF, build_offer_id, copy_details, is_offer
+from dynamo_shop.runtime.failures import after_first_write
+from dynamo_shop.runtime.peers import call_peer, ignore_reasons
 from dynamo_shop.runtime.service import ServiceHost
 from dynamo_shop.services.seller.accounts import SellerAccounts
 from dynamo_shop.store.paging import build_page_token
@@ -45,17 +48,72 @@ class OfferBook:
         self._stock = host.peers.stub("inventory", inventory_pb2_grpc.InventoryServiceStub)
         self._rankings = Cache[str, ListOffersResponse](CACHE_SIZE, CACHE_TTL_S)
 
-    async def put(self, seller: Seller, product_id: str, price: Money, deadline: Deadline) -> None:
+    async def put(self, seller: Seller, request: PutOfferRequest, deadline: Deadline) -> None:
+        """Whatever can be refused comes before the first change that customers or sellers see."""
+        product_id, seller_id = request.product_id, seller.seller_id
         get = catalog_pb2.GetProductRequest(product_id=product_id)
         base = await call_peer(self._catalog.GetProduct, get, deadline.left_ms())
-        product, id = build_offer_product(base, seller, price), seller.seller_id
-        if len({id, *await self._find_sellers(product_id, deadline)}) > SELLERS_PER_PRODUCT_MAX:
+        product = build_offer_product(base, seller, request.price)
+        sellers = {seller_id, *await self._find_sellers(product_id, deadline)}
+        if len(sellers) > SELLERS_PER_PRODUCT_MAX:
             raise LimitExceeded(f"{product_id!r} has {SELLERS_PER_PRODUCT_MAX} offers; retry later")
-        for key, sort_key in _index_keys(id, product_id):
-            await self._index.put(key, None, sort_key=sort_key, timeout_ms=deadline.left_ms())
-        put = catalog_pb2.PutProductRequest(product=product)
-        await call_peer(self._catalog.PutProduct, put, deadline.left_ms())
+
+        # Read before the offer, the stock lacks the units of a concurrent call that lists it.
+        get_stock = inventory_pb2.GetAvailabilityRequest(product_ids=[product.product_id])
+        found = await call_peer(self._stock.GetAvailability, get_stock, deadline.left_ms())
+        stored = await self._find_stored(product.product_id, deadline)
+        if stored is not None and stored.removed:
+            await self._clear_stock(found.stocks[0], request.request_id, deadline)
+
+        # An unlisted offer gets its units last, or a repeat of the call would clear them.
+        is_listed = stored is not None and not stored.removed
+        adjust = inventory_pb2.AdjustRequest(
+            product_id=product.product_id,
+            difference=request.difference,
+            request_id=request.request_id,
+            validate_only=not is_listed,
+        )
+        if request.difference:
+            await call_peer(self._stock.Adjust, adjust, deadline.left_ms())
+        with after_first_write():
+            for key, sort_key in _index_keys(seller_id, product_id):
+                await self._index.put(key, None, sort_key=sort_key, timeout_ms=deadline.left_ms())
+            put = catalog_pb2.PutProductRequest(product=product)
+            await call_peer(self._catalog.PutProduct, put, deadline.left_ms())
+            if request.difference and not is_listed:
+                adjust.validate_only = False
+                await call_peer(self._stock.Adjust, adjust, deadline.left_ms())
         self._rankings.invalidate(product_id)
+
+    async def _find_stored(self, offer_id: str, deadline: Deadline) -> catalog_pb2.Product | None:
+        """Bypass the catalog's cache: a stale answer would clear the units of a listed offer."""
+        get = catalog_pb2.GetStoredProductRequest(product_id=offer_id)
+        with ignore_reasons("NOT_FOUND"):
+            stored: catalog_pb2.StoredProduct = await call_peer(
+                self._catalog.GetStoredProduct, get, deadline.left_ms()
+            )
+            return stored.product
+        return None
+
+    async def _clear_stock(
+        self, stock: inventory_pb2.Stock, request_id: str, deadline: Deadline
+    ) -> None:
+        """Remove the units that a withdrawn offer has left.
+
+        A withdrawal cannot do this, because released holds and returns add units after it.
+        """
+        request_id = request_id or secrets.token_hex(16)
+        left = stock.available
+        for warehouse_id, units in sorted(stock.warehouses.items()):
+            if (taken := min(left, units)) > 0:
+                adjust = inventory_pb2.AdjustRequest(
+                    product_id=stock.product_id,
+                    difference=-taken,
+                    warehouse_id=warehouse_id,
+                    request_id=hash_text(f"clear {request_id} {warehouse_id}").hex()[:32],
+                )
+                await call_peer(self._stock.Adjust, adjust, deadline.left_ms())
+                left -= taken
 
     async def withdraw(self, seller_id: str, deadline: Deadline, product_id: str) -> None:
         keys = _index_keys(seller_id, product_id)
@@ -172,10 +230,7 @@ def choose_buy_box(product_id: str, offers: Sequence[Offer]) -> ListOffersRespon
 def build_offer_product(
     base: catalog_pb2.Product, seller: Seller, price: Money
 ) -> catalog_pb2.Product:
-    """Copy what carts, tax and shipping need. Raises InvalidArgument.
-
-    The seller's name is left out: it can change or be erased, and orders keep product names.
-    """
+    """The catalog refreshes the copied details on each read. Raises InvalidArgument."""
     if is_offer(base.product_id):
         message = f"{base.product_id!r} is an offer; use the id of its product"
         raise InvalidArgument("product_id", message)
@@ -184,17 +239,13 @@ def build_offer_product(
         given = f"{amount.amount} {amount.currency_code}"
         message = f"price {given} must be positive, in whole minor units of {currency}"
         raise InvalidArgument("price", message)
-    return catalog_pb2.Product(
+    offer = catalog_pb2.Product(
         product_id=build_offer_id(seller.seller_id, base.product_id),
-        name=f"{base.name} (marketplace)",
-        picture=base.picture,
         price=price,
-        categories=base.categories,
-        brand=base.brand,
         attributes={OFFER_OF: base.product_id},
-        weight_grams=base.weight_grams,
-        listings=[listing for listing in base.listings if listing.unavailable],
     )
+    copy_details(base, offer)
+    return offer
 
 
 def _build_offer(seller: Seller, product_id: str) -> Offer:

@@ -5,13 +5,17 @@ timer, and for a while so are that seller's further orders, without an attempt.
 """
 
 import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
 import structlog
 
 from dynamo_client import DynamoError
 from dynamo_protos.shop import events_pb2, order_pb2, order_pb2_grpc
+from dynamo_protos.shop.seller_pb2 import SELLER_ENTRY_KIND_SALE, SellerEntry
 from dynamo_shop.domain.errors import ShopError
+from dynamo_shop.domain.products.offers import seller_of
 from dynamo_shop.runtime.events import ORDERS, consume, read_order_change
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost
@@ -71,6 +75,21 @@ class SalesRecorder:
             return self._retry_ms()
         order = await self._get_order(order_id)
         return None if await self._try_record(order, seller_id) else self._retry_ms()
+
+    async def add_lines(
+        self, seller_id: str, entries: Iterable[SellerEntry], deadline: Deadline
+    ) -> None:
+        """Name the goods of each sale. The ledger stays readable while the orders are not."""
+        sales = {each.reference: each for each in entries if each.kind == SELLER_ENTRY_KIND_SALE}
+        unread, limit = list(sales), Deadline(min(TIMEOUT_MS, deadline.left_ms() / 2))
+        with suppress(ShopError):
+            while unread:
+                request = order_pb2.BatchGetOrdersRequest(order_ids=unread)
+                found = await call_peer(self._orders.BatchGetOrders, request, limit.left_ms())
+                for order in found.orders:
+                    own = (line for line in order.lines if seller_of(line.product_id) == seller_id)
+                    sales[order.order_id].lines.extend(own)
+                unread = list(found.unread)
 
     async def _get_order(self, id: str) -> order_pb2.Order:
         request = order_pb2.GetOrderRequest(order_id=id)

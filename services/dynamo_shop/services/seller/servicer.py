@@ -56,7 +56,7 @@ class SellerService(seller_pb2_grpc.SellerServiceServicer):
         check_id("product_id", product_id)
         deadline = Deadline(timeout_ms)
         seller = require_active(await self._accounts.get(seller_id, deadline))
-        await self._offers.put(seller, product_id, request.price, deadline)
+        await self._offers.put(seller, request, deadline)
         with after_first_write():
             seller = await self._accounts.get(seller_id, deadline)
             if seller.suspended:  # the suspension may have missed this offer
@@ -118,11 +118,13 @@ class SellerService(seller_pb2_grpc.SellerServiceServicer):
         before = before or f"{head.sequence + 1:012}"  # so that the entries match the balances
         entries, token = await journal.read_page(limit, before, request.only_payouts)
         balances = sorted(head.balances.items())
-        return seller_pb2.GetSellerLedgerResponse(
+        response = seller_pb2.GetSellerLedgerResponse(
             balances=[each for pair in balances for each in _render_postings(*pair)],
             entries=map(_render_entry, entries),
             next_page_token=token,
         )
+        await self.sales.add_lines(request.seller_id, response.entries, deadline)
+        return response
 
     @write_rpc
     async def CreatePayout(
@@ -184,12 +186,14 @@ class SellerService(seller_pb2_grpc.SellerServiceServicer):
 
 def _render_entry(entry: JournalEntry) -> SellerEntry:
     booking = entry.booking
+    payable = entry.balances[booking.currency_code].get(PAYABLE, 0)
     return SellerEntry(
         sequence=entry.sequence,
         kind=seller_pb2.SellerEntryKind.Value(f"SELLER_ENTRY_KIND_{booking.kind}"),
         reference=booking.reference,
         postings=_render_postings(booking.currency_code, booking.postings),
         at_ms=entry.at_ms,
+        payable_balance=as_message(Money(booking.currency_code, payable)),
     )
 
 

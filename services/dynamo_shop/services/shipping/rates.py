@@ -1,6 +1,7 @@
 """The rate table: shipping options by zone, weight and membership, with delivery estimates."""
 
 import re
+from collections.abc import Mapping
 from datetime import time, timedelta, tzinfo
 from typing import NamedTuple
 
@@ -10,7 +11,8 @@ from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import Money, as_message, from_message
 from dynamo_shop.domain.orders import STANDARD_SHIPPING
 from dynamo_shop.domain.places import find_country
-from dynamo_shop.domain.shipping_zones import Area, find_zone, list_areas
+from dynamo_shop.domain.shipping_names import check_name, collect_option_names
+from dynamo_shop.domain.shipping_zones import Area, choose_row, find_zones, list_areas
 from dynamo_shop.domain.time_zones import convert_time, parse_time_zone
 
 _CUTOFF = re.compile(r"(([01][0-9]|2[0-3]):[0-5][0-9])?")
@@ -23,12 +25,28 @@ class ZoneRate(NamedTuple):
     cost_per_kg: Money
     cutoff: time | None
 
+    @property
+    def zone(self) -> str:
+        return self.row.zone
+
+    def is_late(self, now: time) -> bool:
+        return self.cutoff is not None and now >= self.cutoff
+
+    def accepts(self, parcel: shipping_pb2.GetQuoteRequest, now: time) -> bool:
+        """Check the weight, membership and cutoff, but not the address."""
+        return not (
+            0 < self.row.max_weight_grams < parcel.weight_grams
+            or (self.row.members_only and not parcel.member)
+            or (self.is_late(now) and not self.row.max_days)
+        )
+
 
 class RateTable(NamedTuple):
     areas: tuple[Area, ...]
     rates: tuple[ZoneRate, ...]
     time_zone: tzinfo
     routes: tuple[shipping_pb2.CarrierRoute, ...]
+    option_names: Mapping[str, str]
 
     def quote(
         self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
@@ -37,8 +55,8 @@ class RateTable(NamedTuple):
         option = parcel.option or STANDARD_SHIPPING
         if (offer := self._offer(option, parcel, now_ms)) is not None:
             return offer
-        if option not in self._list_names():
-            known = ", ".join(self._list_names())
+        if option not in self.option_names:
+            known = ", ".join(self.option_names)
             raise InvalidArgument(
                 "shipping_option", f"unknown shipping option {option[:64]!r}; use one of {known}"
             )
@@ -51,52 +69,43 @@ class RateTable(NamedTuple):
     def list_options(
         self, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
     ) -> list[shipping_pb2.GetQuoteResponse]:
-        offers = [self._offer(option, parcel, now_ms) for option in self._list_names()]
+        offers = [self._offer(option, parcel, now_ms) for option in self.option_names]
         return sorted(filter(None, offers), key=lambda each: (each.cost.units, each.cost.nanos))
 
     def choose_carrier(self, option: str, address: common_pb2.Address) -> str:
         """Return the carrier's name, which is empty for the default carrier."""
-        zone = self._find_zone(address)
-        matches = (r for r in self.routes if r.option in ("", option) and r.zone in ("", zone))
-        return next((route.carrier for route in matches), "")
-
-    def _list_names(self) -> list[str]:
-        return list(dict.fromkeys(rate.row.option for rate in self.rates))
+        routes = [route for route in self.routes if route.option in ("", option)]
+        route = choose_row(routes, self._find_zones(address))
+        return "" if route is None else route.carrier
 
     def _offer(
         self, option: str, parcel: shipping_pb2.GetQuoteRequest, now_ms: int
     ) -> shipping_pb2.GetQuoteResponse | None:
         if (grams := parcel.weight_grams) < 0:
             raise InvalidArgument("weight_grams", f"weight_grams must not be negative, got {grams}")
-        zone = self._find_zone(parcel.address)
         now = convert_time(now_ms, self.time_zone)
-        for row, cost, cost_per_kg, cutoff in self.rates:
-            is_late = cutoff is not None and now.time() >= cutoff
-            if (
-                row.option != option
-                or row.zone not in ("", zone)
-                or 0 < row.max_weight_grams < grams
-                or (row.members_only and not parcel.member)
-                or (is_late and not row.max_days)
-            ):
-                continue
-            price = cost + cost_per_kg.times(max(0, (grams - 1) // 1000))
-            leaves = now.date() + timedelta(days=is_late)
-            return shipping_pb2.GetQuoteResponse(
-                cost=as_message(price if parcel.lines else price.times(0)),
-                option=option,
-                earliest_date=(leaves + timedelta(days=row.min_days)).isoformat(),
-                latest_date=(leaves + timedelta(days=row.max_days)).isoformat(),
-            )
-        return None
+        rates = [r for r in self.rates if r.row.option == option and r.accepts(parcel, now.time())]
+        rate = choose_row(rates, self._find_zones(parcel.address))
+        if rate is None:
+            return None
+        price = rate.cost + rate.cost_per_kg.times(max(0, (grams - 1) // 1000))
+        leaves = now.date() + timedelta(days=rate.is_late(now.time()))
+        return shipping_pb2.GetQuoteResponse(
+            cost=as_message(price if parcel.lines else price.times(0)),
+            option=option,
+            option_name=self.option_names[option],
+            earliest_date=(leaves + timedelta(days=rate.row.min_days)).isoformat(),
+            latest_date=(leaves + timedelta(days=rate.row.max_days)).isoformat(),
+        )
 
-    def _find_zone(self, address: common_pb2.Address) -> str:
-        return find_zone(self.areas, find_country(address.country), address.postal_code)
+    def _find_zones(self, address: common_pb2.Address) -> list[str]:
+        return find_zones(self.areas, find_country(address.country), address.postal_code)
 
 
 def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
     for zone in table.zones:
         check_id("zones.name", zone.name)
+        check_name("zones.display_name", zone.display_name)
         if not zone.countries:
             raise InvalidArgument("zones.countries", f"zone {zone.name!r} needs a country")
     names = {"", *(zone.name for zone in table.zones)}
@@ -112,11 +121,23 @@ def parse_rates(table: shipping_pb2.ShippingRates) -> RateTable:
                 message = f"unknown {field} {name[:64]!r}; add it to the table first"
                 raise InvalidArgument(f"routes.{field}", message)
     areas = tuple(list_areas(table.zones))
-    return RateTable(areas, rates, parse_time_zone(table.time_zone), tuple(table.routes))
+    time_zone = parse_time_zone(table.time_zone)
+    return RateTable(
+        areas, rates, time_zone, tuple(table.routes), collect_option_names(table.rates)
+    )
+
+
+def fill_inheritance(table: shipping_pb2.ShippingRates, stored: shipping_pb2.ShippingRates) -> None:
+    """Let new zones inherit by default. A stored zone keeps its value, and thus its prices."""
+    before = {zone.name: zone.inherits for zone in stored.zones}
+    for zone in table.zones:
+        if not zone.HasField("inherits"):
+            zone.inherits = before.get(zone.name, True)
 
 
 def _parse_rate(row: shipping_pb2.ShippingRate, zones: set[str], currency: str) -> ZoneRate:
     check_id("rates.option", row.option)
+    check_name("rates.option_name", row.option_name)
     if row.zone not in zones:
         raise InvalidArgument("rates.zone", f"unknown zone {row.zone[:64]!r}; add it to zones")
     if row.max_weight_grams < 0:
@@ -149,7 +170,7 @@ def _parse_cost(field: str, message: common_pb2.Money, currency: str) -> Money:
 def build_default_rates() -> shipping_pb2.ShippingRates:
     """Standard shipping costs 8.99 USD for any address and weight."""
     table = shipping_pb2.ShippingRates()
-    table.zones.add(name="domestic", countries=["US"])
+    table.zones.add(name="domestic", countries=["US"], inherits=True)
     for option, zone, max_kg, cost, per_kg, min_days, max_days, cutoff in (
         (STANDARD_SHIPPING, "domestic", 0, "8.99", "0", 3, 5, ""),
         (STANDARD_SHIPPING, "", 0, "8.99", "0", 7, 14, ""),

@@ -34,7 +34,7 @@ from dynamo_shop.services.shipping.logic import (
     from_value,
     tracking_id_of,
 )
-from dynamo_shop.services.shipping.rates import build_default_rates, parse_rates
+from dynamo_shop.services.shipping.rates import build_default_rates, fill_inheritance, parse_rates
 from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import declare_timers
@@ -98,6 +98,7 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
             listed = await list_currencies(self._host.peers, deadline.left_ms())
             check_known(listed, "rates.cost", code)
+        fill_inheritance(request, stored)
         return await self._rates.replace(request, deadline.left_ms())
 
     @write_rpc

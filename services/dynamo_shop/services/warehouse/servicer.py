@@ -193,6 +193,7 @@ class WarehouseService(warehouse_pb2_grpc.WarehouseServiceServicer):
             order = await call_peer(self._orders.GetOrder, request, deadline.left_ms() / 2)
             job.address.CopyFrom(order.address)
             job.shipping_option, job.hold = order.shipping_option, find_hold(order)
+            job.shipping_option_name = order.shipping_option_name
             if job.state != warehouse_pb2.JOB_STATE_CANCELLED:
                 drop_refunded_units(order, job.picks)
 

@@ -95,6 +95,9 @@ async def test_search_filters_sorts_and_pages(tmp_path: Path) -> None:
         cheap = await guest.open(f"{red}&max_price=4")
         assert cheap.find_links("/product/") == ["/product/p3", "/product/p1"]
         assert (await guest.open("/search?max_price=4,500")).invalid_fields == ["max_price"]
+        reversed_range = await guest.open("/search?min_price=9&max_price=4")
+        assert reversed_range.invalid_fields == ["min_price"]
+        assert reversed_range.find_links("/product/")
         assert "Nothing matches" in (await guest.open("/search?q=zzzzzz&category=none")).text
         await guest.open("/search?page=stale")
         assert guest.url == "/search"

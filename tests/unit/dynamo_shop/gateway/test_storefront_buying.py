@@ -256,7 +256,7 @@ async def test_staff_operate_the_shop(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web, background_work(web.shop, "analytics"):
         sam = await Shopper(web).register("sam", "staff")
         await sam.open("/staff/stock")
-        await sam.submit("/mug", 409, difference="-101")
+        await sam.submit("/mug", 422, difference="-101")
         assert "Mug mug Low 5" in (await sam.submit("/mug", difference="-95")).text
         await sam.buy("mug")
         await sam.open("/staff")

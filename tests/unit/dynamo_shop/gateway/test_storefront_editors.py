@@ -311,6 +311,13 @@ async def test_the_standard_shipping_rate_cannot_be_removed(web: Web, sam: Shopp
     assert "Keep at least one rate" in (await sam.submit("/rates", 422, option="Fast")).text
 
 
+async def test_removing_too_many_units_says_how_many_there_are(web: Web, sam: Shopper) -> None:
+    _, units = await read_product(web)
+    await sam.open("/staff/stock")
+    await expect_refusal(sam, "/stock/mug", "difference", difference=str(-units - 10))
+    assert f"there are only {units} in stock" in sam.page.text
+
+
 async def test_a_count_that_the_inventory_refuses_saves_nothing(web: Web, sam: Shopper) -> None:
     before = await read_product(web)
     quota = {"product_id": "mug", "channel": "market", "units": 5, "request_id": "q"}

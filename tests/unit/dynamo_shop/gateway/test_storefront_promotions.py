@@ -112,7 +112,7 @@ async def test_errors_use_the_words_of_the_form(sam: Shopper) -> None:
         ("max_per_user", "0", "Uses per customer must"),
         ("countries", "Atlantis", "Unknown country"),
         ("countries", "Eurozone", "Unknown country"),
-        ("shipping_options", "drone", "use standard, express"),
+        ("shipping_options", "drone", "use Standard, Express"),
         ("ends_ms", "1970-01-01T00:00", "end after it starts"),
     ):
         page = await create(sam, 422, **{"percent": "10", name: text})
@@ -171,7 +171,8 @@ async def test_tax_and_shipping_read_conditions_in_the_same_way(sam: Shopper) ->
     await sam.open("/staff/shipping")
     await sam.submit("/zones", 422, name="union", countries="UN")
     assert "Matches 27 countries" in (await sam.submit("/zones", name="union", countries="EU")).text
-    assert "Matches 26 countries" in (await sam.submit("/zones", name="de", countries="DE")).text
+    page = await sam.submit("/zones", name="de", countries="DE", only_own_rates="on")
+    assert "Matches 26 countries" in page.text
     assert "No address matches" in (await sam.submit("/zones", name="too", countries="DE")).text
     await sam.submit("/rates", option="standard", zone="union", cost="1")
     assert await quote(sam) == "121.00"

@@ -50,6 +50,23 @@ def test_a_product_is_sold_out_whatever_becomes_of_the_others(tmp_path: Path) ->
     run_virtually(run())
 
 
+def test_a_product_stays_sold_out_while_its_own_stock_cannot_be_read(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with metered_shop(tmp_path / "ledger") as shop:
+            await stock_shirts(shop, groups=1, variants=3, categories=1)
+            await sell_out(shop, "tee0-0", "tee0-1")
+            await passing(70)
+            make_unreadable(shop, "shop_stock", "tee0-0", "tee0-1", "tee0-2")
+            page = await Shopper(shop).open("/product/tee0-0")
+            assert "/product/tee0-0/cart" not in dict(page.forms)
+            assert "Size 0 sold out 1 sold out 2 Save" in page.text
+            page = await Shopper(shop).open("/product/tee0-2")
+            assert "/product/tee0-2/cart" in dict(page.forms)
+            assert "We cannot check the stock" in page.text
+
+    run_virtually(run())
+
+
 def test_variants_are_sold_out_while_search_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

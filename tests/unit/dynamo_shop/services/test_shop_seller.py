@@ -131,6 +131,32 @@ async def test_offer_is_not_sold_while_its_product_is_removed(office: BackOffice
     assert (await office.call("catalog.GetProduct", product_id=ANN)).price == usd("8")
 
 
+async def test_offer_has_the_current_details_of_its_product(office: BackOffice) -> None:
+    mug = {"product_id": "mug", "name": "Mug", "price": usd("10"), "categories": ["Books"]}
+    banned = [{"market": "DE", "unavailable": True}]
+    await office.call("catalog.PutProduct", product=mug | {"listings": banned})
+    await offer(office, "ann", "8", 1)
+    edits = {"name": "Cup", "categories": ["Kitchen"], "weight_grams": 300}
+    await office.call("catalog.PutProduct", product=mug | edits)
+    listed = (await office.call("catalog.ListProducts")).products
+    for found in (
+        await office.call("catalog.GetProduct", product_id=ANN, market="DE"),
+        next(each for each in listed if each.product_id == ANN),
+    ):
+        assert (found.name, found.categories) == ("Cup (marketplace)", ["Kitchen"])
+        assert (found.weight_grams, found.price) == (300, usd("8"))
+
+
+async def test_only_a_withdrawn_offer_loses_its_units(office: BackOffice) -> None:
+    key = {"seller_id": "ann", "product_id": "mug"}
+    await offer(office, "ann", "8", 3)
+    assert (await office.call("seller.PutOffer", **key, price=usd("7"))).available == 3
+    await office.call("seller.DeleteOffer", **key)
+    returned = {"product_id": ANN, "quantity": 2, "warehouse_id": "berlin", "request_id": "r"}
+    await office.call("inventory.Receive", **returned)
+    assert (await office.call("seller.PutOffer", **key, price=usd("7"))).available == 0
+
+
 async def test_invalid_offers_are_rejected(office: BackOffice) -> None:
     async def refuse(product_id: str, price: Any) -> str:
         fields = {"seller_id": "bob", "product_id": product_id, "price": price}

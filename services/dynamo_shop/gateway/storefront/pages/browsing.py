@@ -111,7 +111,7 @@ async def show_results(view: View) -> Response:
         except HttpError as error:
             form.reject(error)
     try:
-        found = await view.run(SEARCH, **criteria, **prices, page_token=view.page_token)
+        found = await _search(view, form, criteria, prices)
     except HttpError as error:
         if "page_token" in error.fields:  # as after a change of currency under a price filter
             return view.redirect(view.link(page=""))
@@ -134,6 +134,18 @@ async def show_results(view: View) -> Response:
         criteria=form,
         sorts=SORTS,
     )
+
+
+async def _search(view: View, form: Form, criteria: dict[str, Any], prices: dict[str, Any]) -> Any:
+    """If search refuses the prices, mark their field, empty `prices` and search without them."""
+    try:
+        return await view.run(SEARCH, **criteria, **prices, page_token=view.page_token)
+    except HttpError as error:
+        if not error.fields.keys() & prices.keys():
+            raise
+        form.reject(error)
+    prices.clear()
+    return await view.run(SEARCH, **criteria, page_token=view.page_token)
 
 
 def _passes_filters(attributes: list[str], prices: dict[str, Any], variant: Product) -> bool:

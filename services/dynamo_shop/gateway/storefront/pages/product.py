@@ -18,6 +18,7 @@ from dynamo_shop.gateway.storefront.stock import (
     list_needed_stocks,
     list_variants,
     read_stocks,
+    recall_sold_out,
     select_sold_out,
 )
 from dynamo_shop.gateway.storefront.tiles import (
@@ -43,7 +44,7 @@ class Choice(NamedTuple):
     seller: str
     price: common_pb2.Money
     available: int | None
-    """None if the inventory did not answer."""
+    """None if the inventory did not answer, and search does not mark it as sold out."""
     regular_price: common_pb2.Money | None = None
 
 
@@ -68,11 +69,14 @@ async def show_product(view: View) -> Response:
     tiles = (each.product_id for found in related if found for each in found.products)
     unchecked = await list_needed_stocks(view, tiles)
     await view.optional(read_stocks(view, [id, *linked, *unchecked]))
+    recalled = await view.optional(recall_sold_out(view, [id, *linked])) or set()
     (choices, click), sold_out, rows = await asyncio.gather(
-        _list_choices(view, product, offered),
+        _list_choices(view, product, offered, was_sold_out=id in recalled),
         view.optional(select_sold_out(view, [*linked.values()] if view.stocks else [])),
         _build_rows(view, product, related),
     )
+    if choices[0].available:  # a seller has it
+        recalled.discard(id)
     return await view.render_dated(
         "product.html",
         product=product,
@@ -80,7 +84,7 @@ async def show_product(view: View) -> Response:
         click=click,
         others=[choice for choice in choices[1:] if choice.available != 0],
         variants=variants,
-        sold_out=sold_out or (),
+        sold_out=(sold_out or set()) | recalled,
         reviews=reviews,
         rows=rows,
         ad=ad,
@@ -98,11 +102,12 @@ async def write_review(view: View) -> Response:
 
 
 async def _list_choices(
-    view: View, product: catalog_pb2.Product, offered: Any
+    view: View, product: catalog_pb2.Product, offered: Any, *, was_sold_out: bool
 ) -> tuple[list[Choice], checkout_pb2.Quote | None]:
     """Return the buy box's choice first, and the quote for buying one of it with one click."""
     id, stock = product.product_id, view.stocks.get(product.product_id)
-    choices = [Choice(id, "", product.price, stock.available if stock else None)]
+    last_known = 0 if was_sold_out else None
+    choices = [Choice(id, "", product.price, stock.available if stock else last_known)]
     if offered:
         choices += [Choice(o.offer_id, o.seller_name, o.price, o.available) for o in offered.offers]
         choices.sort(key=lambda choice: choice.item_id != offered.buy_box_id)

@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.catalog import GET_PRODUCT
+from dynamo_shop.gateway.storefront.editing import blame_stock_field
 from dynamo_shop.gateway.storefront.page import Page, build_action, find_route
 from dynamo_shop.gateway.storefront.tiles import fetch_products
 from dynamo_shop.gateway.storefront.view import View
@@ -13,7 +14,6 @@ from dynamo_shop.gateway.storefront.view import View
 GET_SELLER = find_route("GET /api/seller")
 LIST_OFFERS = find_route("GET /api/seller/offers")
 PUT_OFFER = find_route("PUT /api/seller/offers/{product_id}")
-ADJUST_OFFER = find_route("POST /api/seller/offers/{product_id}/adjustments")
 GET_LEDGER = find_route("GET /api/seller/ledger")
 
 
@@ -45,9 +45,8 @@ async def put_offer(view: View) -> Response:
     price = view.form.parse_money("price", product.price.currency_code)
     if price is None:
         raise invalid({"price": f"enter a price in {product.price.currency_code}"})
-    await view.run(PUT_OFFER, product_id=id, price=price)
-    if units:
-        await view.run(ADJUST_OFFER, product_id=id, difference=units)
+    with blame_stock_field("difference"):
+        await view.run(PUT_OFFER, product_id=id, price=price, difference=units)
     return view.redirect("/seller", "saved")
 
 

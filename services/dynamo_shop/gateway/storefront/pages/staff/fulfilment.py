@@ -9,6 +9,7 @@ from starlette.responses import Response
 from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.warehouse import COUNT_UNPACKED
+from dynamo_shop.gateway.storefront.editing import blame_stock_field
 from dynamo_shop.gateway.storefront.page import build_action, declare_staff_page, find_route
 from dynamo_shop.gateway.storefront.pages.staff.finding import search_products
 from dynamo_shop.gateway.storefront.tiles import fetch_products
@@ -69,7 +70,9 @@ async def show_stock(view: View) -> Response:
 
 async def adjust_stock(view: View) -> Response:
     difference = view.form.parse_integer("difference")
-    await view.run(ADJUST, **view.params, **view.form.pick("warehouse_id"), difference=difference)
+    warehouse = view.form.pick("warehouse_id")
+    with blame_stock_field("difference"):
+        await view.run(ADJUST, **view.params, **warehouse, difference=difference)
     return view.redirect(view.here, "saved")
 
 

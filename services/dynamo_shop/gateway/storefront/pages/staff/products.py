@@ -19,6 +19,7 @@ from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.editing import (
     SEEN,
     Values,
+    blame_stock_field,
     declare_editor,
     merge_edits,
     upload_image,
@@ -290,10 +291,9 @@ async def _set_stock(view: View, stock: Stock, units: int, validate_only: bool =
         view.visit.idempotency_key = f"{view.form['key'][:32]}/{stock.on_hand}/{units}"
         id, terms = stock.product_id, {"difference": difference, "expected_on_hand": stock.on_hand}
         try:
-            await view.run(ADJUST, product_id=id, **terms, validate_only=validate_only)
+            with blame_stock_field("stock"):
+                await view.run(ADJUST, product_id=id, **terms, validate_only=validate_only)
         except HttpError as error:
-            if error.reason in ("HELD", "OUT_OF_STOCK", "FULL"):
-                raise invalid({"stock": str(error)}) from None
             if error.reason != "STOCK_CHANGED":
                 raise
             if (on_hand := (await _read_stock(view, id)).on_hand) != units:

@@ -11,6 +11,7 @@ from dynamo_shop.domain.ids import hash_message
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.orders import REDEMPTIONS_MAX
 from dynamo_shop.domain.places import expand_places
+from dynamo_shop.domain.shipping_names import name_options
 from dynamo_shop.gateway.errors import HttpError, not_found
 from dynamo_shop.gateway.storefront.coverage import measure_coverage, parse_conditions
 from dynamo_shop.gateway.storefront.editing import merge_edits
@@ -66,7 +67,7 @@ async def _load(view: View) -> Promotion:
 
 async def _store(view: View, base: Promotion, changed: set[str], zone: tzinfo) -> Response:
     form, currencies = view.form, _choose_currencies(view, base)
-    options = await _list_options(view) if form["shipping_options"] else []
+    options = await _list_options(view) if form["shipping_options"] else {}
     try:
         edits = parse_promotion(form, changed, currencies, options, zone)
         if "categories" in changed:
@@ -98,7 +99,7 @@ async def _render(view: View, edited: Promotion, page: PromotionList) -> Respons
         coverage=coverage,
         values=describe_promotion(edited, zone),
         currencies=_choose_currencies(view, edited),
-        options=options or [],
+        options=options or {},
         labels=LABELS,
         benefits=BENEFITS,
         expand_places=expand_places,
@@ -108,8 +109,8 @@ async def _render(view: View, edited: Promotion, page: PromotionList) -> Respons
     )
 
 
-async def _list_options(view: View) -> list[str]:
-    return list(dict.fromkeys(rate.option for rate in (await view.run(GET_RATES)).rates))
+async def _list_options(view: View) -> dict[str, str]:
+    return name_options((await view.run(GET_RATES)).rates)
 
 
 def _choose_currencies(view: View, promotion: Promotion) -> dict[str, str]:

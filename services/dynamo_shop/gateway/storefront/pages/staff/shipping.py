@@ -1,11 +1,10 @@
 """The shipping table, edited one rate or zone at a time.
 
-The first matching rate applies, so an edit moves its entry ahead of more general ones. Zones are
-listed in the same way.
+Within a zone, the first matching rate applies, so an edit moves its entry ahead of more general
+ones. Zones are listed in the same way.
 """
 
 import math
-import re
 from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
@@ -14,11 +13,19 @@ from typing import Any
 from starlette.responses import Response
 
 from dynamo_protos.shop.shipping_pb2 import ShippingRate, ShippingRates, ShippingZone
-from dynamo_shop.domain.ids import hash_message
+from dynamo_shop.domain.ids import ID_CHARS_MAX, hash_message
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.money import Money, as_message
 from dynamo_shop.domain.places import expand_places, find_country, name_place
-from dynamo_shop.domain.shipping_zones import match_countries
+from dynamo_shop.domain.shipping_names import (
+    collect_option_names,
+    derive_id,
+    find_id,
+    format_name,
+    name_options,
+    name_zones,
+)
+from dynamo_shop.domain.shipping_zones import list_hidden_zones, match_countries
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.storefront.editing import (
     find_row,
@@ -47,7 +54,9 @@ async def show_shipping(view: View) -> Response:
         key_of=hash_message,
         list_countries=_list_countries,
         matched=match_countries(table.zones),
-        zones={"": "Everywhere"} | {each.name: each.name.replace("_", " ") for each in table.zones},
+        hidden=list_hidden_zones(table.zones),
+        zones={"": "Everywhere"} | name_zones(table.zones),
+        options=name_options(table.rates),
         currency=table.rates[0].cost.currency_code,
         rate=None if rate is None else table.rates[rate],
         zone=None if zone is None else table.zones[zone],
@@ -70,7 +79,17 @@ def set_flat_rate(form: Form, table: ShippingRates) -> None:
 def save_rate(form: Form, table: ShippingRates) -> None:
     if form["currency_code"] != (code := table.rates[0].cost.currency_code):
         raise invalid({"cost": f"the rates are now in {code}; check the amounts and save again"})
-    _put_row(form, table.rates, _parse_rate(form, _to_id(form["option"].lower())), _rank_rate)
+    typed, names = _parse_name(form, "option"), name_options(table.rates)
+    rate = _parse_rate(form, find_id(typed, names) or derive_id(typed.lower(), names))
+    at = find_row(table.rates, form["row"])
+    if rate.option in names and (at is None or table.rates[at].option != rate.option):
+        rate.option_name = collect_option_names(table.rates)[rate.option]
+    elif typed != format_name(rate.option):
+        rate.option_name = typed
+    _put_row(form, table.rates, rate, _rank_rate)
+    for each in table.rates:
+        if each.option == rate.option:
+            each.option_name = rate.option_name
     scopes = [_describe_scope(rate) for rate in table.rates]
     if len(set(scopes)) < len(scopes):
         raise invalid({"option": "a rate with this option, zone and weight exists; edit that one"})
@@ -83,8 +102,12 @@ def remove_rate(form: Form, table: ShippingRates) -> None:
 
 def save_zone(form: Form, table: ShippingRates) -> None:
     countries = [find_country(each) or each for each in split_list(form["countries"])]
+    typed, names = _parse_name(form, "name"), name_zones(table.zones)
+    id = find_id(typed, names) or derive_id(typed, names)
     zone = ShippingZone(
-        name=_to_id(form["name"]),
+        name=id,
+        display_name="" if typed == format_name(id) else typed,
+        inherits=not form["only_own_rates"],
         countries=countries,
         postal_prefixes=split_list(form["postal_prefixes"]),
     )
@@ -175,9 +198,11 @@ def _list_countries(zone: ShippingZone) -> str:
     return ", ".join(map(name_place, zone.countries))
 
 
-def _to_id(name: str) -> str:
-    """Pages show an underscore as a space."""
-    return re.sub(r"\s+", "_", name)
+def _parse_name(form: Form, field: str) -> str:
+    name = " ".join(form[field].split())
+    if not 1 <= len(name) <= ID_CHARS_MAX:
+        raise invalid({field: f"enter a name of up to {ID_CHARS_MAX} characters"})
+    return name
 
 
 _EDITS = {
