@@ -236,6 +236,7 @@ class ShopProfile(_message.Message):
     EMAIL_FIELD_NUMBER: _builtins.int
     PHONE_FIELD_NUMBER: _builtins.int
     LEGAL_PAGES_FIELD_NUMBER: _builtins.int
+    RETURN_ADDRESS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Optional in a request: fail with FAILED_PRECONDITION (VERSION_CHANGED) unless this is the current
     version, which is 0 until the first write.
@@ -256,6 +257,8 @@ class ShopProfile(_message.Message):
     """The entry in a register of companies."""
     email: _builtins.str
     phone: _builtins.str
+    return_address: _builtins.str
+    """The recipient and address of returned parcels: up to 8 lines. Empty means the business's."""
     @_builtins.property
     def legal_pages(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """By name: terms, privacy, returns or imprint. Up to 50,000 characters each."""
@@ -274,10 +277,11 @@ class ShopProfile(_message.Message):
         email: _builtins.str = ...,
         phone: _builtins.str = ...,
         legal_pages: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        return_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "address", b"address", "email", b"email", "legal_name", b"legal_name", "legal_pages", b"legal_pages", "logo_media_id", b"logo_media_id", "name", b"name", "phone", b"phone", "registration", b"registration", "tagline", b"tagline", "tax_id", b"tax_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "address", b"address", "email", b"email", "legal_name", b"legal_name", "legal_pages", b"legal_pages", "logo_media_id", b"logo_media_id", "name", b"name", "phone", b"phone", "registration", b"registration", "return_address", b"return_address", "tagline", b"tagline", "tax_id", b"tax_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
     _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015

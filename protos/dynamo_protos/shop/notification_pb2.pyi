@@ -38,7 +38,9 @@ class NotificationPreferences(_message.Message):
     """A device token for the operator's push provider. Empty turns push off."""
     @_builtins.property
     def muted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Kinds not to send: confirmed, shipped, delivered, cancelled, refunded, return_rejected."""
+        """Kinds not to send: confirmed, shipped, delivered, cancelled, refunded, refund_failed,
+        return_rejected.
+        """
 
     def __init__(
         self,

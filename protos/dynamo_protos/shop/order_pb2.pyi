@@ -202,6 +202,7 @@ class Order(_message.Message):
     SHIPS_ANYWAY_FIELD_NUMBER: _builtins.int
     CREDITS_FIELD_NUMBER: _builtins.int
     LOST_REFUNDS_FIELD_NUMBER: _builtins.int
+    CANCELLATION_REFUND_DECLINED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     user_id: _builtins.str
     email: _builtins.str
@@ -223,6 +224,10 @@ class Order(_message.Message):
     """Set once an invoice is issued."""
     ships_anyway: _builtins.bool
     """Staff have lifted the hold that a chargeback or a whole refund puts on an unpacked order."""
+    cancellation_refund_declined: _builtins.bool
+    """Output only. The provider has declined the refund of the cancellation. It stays set once staff
+    have repaid the customer.
+    """
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___OrderLine]: ...
     @_builtins.property
@@ -314,10 +319,11 @@ class Order(_message.Message):
         ships_anyway: _builtins.bool = ...,
         credits: _abc.Iterable[Global___Credit] | None = ...,
         lost_refunds: _abc.Iterable[Global___SentRefund] | None = ...,
+        cancellation_refund_declined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "shipping_cost", b"shipping_cost", "total", b"total", "tracking", b"tracking"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "lost_refunds", b"lost_refunds", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "breakdown", b"breakdown", "cancellation_refund_declined", b"cancellation_refund_declined", "chargebacks", b"chargebacks", "choreographed", b"choreographed", "credits", b"credits", "email", b"email", "fulfilment_state", b"fulfilment_state", "history", b"history", "invoice_number", b"invoice_number", "late_failures", b"late_failures", "lines", b"lines", "lost_refunds", b"lost_refunds", "number", b"number", "order_id", b"order_id", "payment_id", b"payment_id", "payment_state", b"payment_state", "payments", b"payments", "placed_ms", b"placed_ms", "refunds", b"refunds", "reinstated", b"reinstated", "returns", b"returns", "shipping_cost", b"shipping_cost", "shipping_option", b"shipping_option", "ships_anyway", b"ships_anyway", "staff_refunds", b"staff_refunds", "state", b"state", "total", b"total", "tracking", b"tracking", "tracking_id", b"tracking_id", "user_id", b"user_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -372,6 +378,7 @@ class Credit(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     ISSUED_MS_FIELD_NUMBER: _builtins.int
     ISSUE_DATE_FIELD_NUMBER: _builtins.int
+    LINES_FIELD_NUMBER: _builtins.int
     at_ms: _builtins.int
     """Unix milliseconds. For a refund under an earlier release, the time of the order's last event."""
     number: _builtins.str
@@ -387,6 +394,12 @@ class Credit(_message.Message):
     def tax(self) -> _common_pb2.Money: ...
     @_builtins.property
     def tax_shares(self) -> _containers.RepeatedCompositeFieldContainer[_pricing_pb2.TaxShare]: ...
+    @_builtins.property
+    def lines(self) -> _containers.RepeatedCompositeFieldContainer[_common_pb2.Line]:
+        """The units that it takes off the sale. Empty for a refund of an amount that leaves a part of the
+        sale standing, and if an earlier release stored it.
+        """
+
     def __init__(
         self,
         *,
@@ -397,10 +410,11 @@ class Credit(_message.Message):
         number: _builtins.str = ...,
         issued_ms: _builtins.int = ...,
         issue_date: _builtins.str = ...,
+        lines: _abc.Iterable[_common_pb2.Line] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["tax", b"tax", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "issue_date", b"issue_date", "issued_ms", b"issued_ms", "number", b"number", "tax", b"tax", "tax_shares", b"tax_shares", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "issue_date", b"issue_date", "issued_ms", b"issued_ms", "lines", b"lines", "number", b"number", "tax", b"tax", "tax_shares", b"tax_shares", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -685,6 +699,7 @@ class OrderEvent(_message.Message):
     def amount(self) -> _common_pb2.Money:
         """For order.refunded: the increase in the order's refunds, if known. For order.charged_back: the
         increase in its chargebacks. For order.dispute_won and a late failure's events: their amount.
+        For a cancellation's order.refund_failed: what is left to refund.
         """
 
     def __init__(
@@ -1233,6 +1248,7 @@ class AdvanceRequest(_message.Message):
     REFUND_REQUEST_ID_FIELD_NUMBER: _builtins.int
     PAID_BY_HAND_FIELD_NUMBER: _builtins.int
     SENT_REFUNDS_FIELD_NUMBER: _builtins.int
+    CANCELLATION_REFUND_DECLINED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.str
     state: Global___OrderState.ValueType
     """Target states. Unspecified ones are left unchanged."""
@@ -1243,6 +1259,8 @@ class AdvanceRequest(_message.Message):
     """The payment's request that made the refund of `late_failure`."""
     paid_by_hand: _builtins.bool
     """Staff have paid in another way everything that a cancelled order still owes."""
+    cancellation_refund_declined: _builtins.bool
+    """Sets that field of a cancelled order."""
     @_builtins.property
     def refunded(self) -> Global___PaymentShare:
         """A payment's total refunds so far. `payment_state` is then that payment's, and the order's
@@ -1280,10 +1298,11 @@ class AdvanceRequest(_message.Message):
         refund_request_id: _builtins.str = ...,
         paid_by_hand: _builtins.bool = ...,
         sent_refunds: _abc.Iterable[Global___SentRefund] | None = ...,
+        cancellation_refund_declined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "late_failure", b"late_failure", "refunded", b"refunded", "reinstated", b"reinstated"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["charged_back", b"charged_back", "fulfilment_state", b"fulfilment_state", "late_failure", b"late_failure", "order_id", b"order_id", "paid_by_hand", b"paid_by_hand", "payment_state", b"payment_state", "refund_request_id", b"refund_request_id", "refunded", b"refunded", "reinstated", b"reinstated", "sent_refunds", b"sent_refunds", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancellation_refund_declined", b"cancellation_refund_declined", "charged_back", b"charged_back", "fulfilment_state", b"fulfilment_state", "late_failure", b"late_failure", "order_id", b"order_id", "paid_by_hand", b"paid_by_hand", "payment_state", b"payment_state", "refund_request_id", b"refund_request_id", "refunded", b"refunded", "reinstated", b"reinstated", "sent_refunds", b"sent_refunds", "state", b"state", "tracking_id", b"tracking_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

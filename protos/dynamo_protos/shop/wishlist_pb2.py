@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynamo_protos.shop import privacy_pb2 as dynamo__protos_dot_shop_dot_privacy__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/wishlist.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\"\n\x0fWishlistRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"2\n\x0bWishRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\"\x1f\n\x08Wishlist\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"$\n\rWishlistShare\x12\x13\n\x0bshare_token\x18\x01 \x01(\t2\xfc\x03\n\x0fWishlistService\x12:\n\x0bGetWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x11.shop.v1.Wishlist\x12\x32\n\x07\x41\x64\x64Wish\x12\x14.shop.v1.WishRequest\x1a\x11.shop.v1.Wishlist\x12\x35\n\nRemoveWish\x12\x14.shop.v1.WishRequest\x1a\x11.shop.v1.Wishlist\x12\x41\n\rShareWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x16.shop.v1.WishlistShare\x12\x43\n\x0fUnshareWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x16.shop.v1.WishlistShare\x12>\n\x11GetSharedWishlist\x12\x16.shop.v1.WishlistShare\x1a\x11.shop.v1.Wishlist\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB/\n\x07shop.v1B\x12WishlistOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!dynamo_protos/shop/wishlist.proto\x12\x07shop.v1\x1a dynamo_protos/shop/privacy.proto\"\"\n\x0fWishlistRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"2\n\x0bWishRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x12\n\nproduct_id\x18\x02 \x01(\t\"@\n\x15MergeWishlistsRequest\x12\x0f\n\x07user_id\x18\x01 \x01(\t\x12\x16\n\x0esource_user_id\x18\x02 \x01(\t\"\x18\n\x16MergeWishlistsResponse\"\x1f\n\x08Wishlist\x12\x13\n\x0bproduct_ids\x18\x01 \x03(\t\"$\n\rWishlistShare\x12\x13\n\x0bshare_token\x18\x01 \x01(\t2\xcf\x04\n\x0fWishlistService\x12:\n\x0bGetWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x11.shop.v1.Wishlist\x12\x32\n\x07\x41\x64\x64Wish\x12\x14.shop.v1.WishRequest\x1a\x11.shop.v1.Wishlist\x12\x35\n\nRemoveWish\x12\x14.shop.v1.WishRequest\x1a\x11.shop.v1.Wishlist\x12Q\n\x0eMergeWishlists\x12\x1e.shop.v1.MergeWishlistsRequest\x1a\x1f.shop.v1.MergeWishlistsResponse\x12\x41\n\rShareWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x16.shop.v1.WishlistShare\x12\x43\n\x0fUnshareWishlist\x12\x18.shop.v1.WishlistRequest\x1a\x16.shop.v1.WishlistShare\x12>\n\x11GetSharedWishlist\x12\x16.shop.v1.WishlistShare\x1a\x11.shop.v1.Wishlist\x12=\n\x0e\x45xportUserData\x12\x18.shop.v1.UserDataRequest\x1a\x11.shop.v1.UserData\x12;\n\rEraseUserData\x12\x18.shop.v1.UserDataRequest\x1a\x10.shop.v1.ErasureB/\n\x07shop.v1B\x12WishlistOuterClassZ\x10\x64ynamo-kv/shopv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,10 +37,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_WISHLISTREQUEST']._serialized_end=114
   _globals['_WISHREQUEST']._serialized_start=116
   _globals['_WISHREQUEST']._serialized_end=166
-  _globals['_WISHLIST']._serialized_start=168
-  _globals['_WISHLIST']._serialized_end=199
-  _globals['_WISHLISTSHARE']._serialized_start=201
-  _globals['_WISHLISTSHARE']._serialized_end=237
-  _globals['_WISHLISTSERVICE']._serialized_start=240
-  _globals['_WISHLISTSERVICE']._serialized_end=748
+  _globals['_MERGEWISHLISTSREQUEST']._serialized_start=168
+  _globals['_MERGEWISHLISTSREQUEST']._serialized_end=232
+  _globals['_MERGEWISHLISTSRESPONSE']._serialized_start=234
+  _globals['_MERGEWISHLISTSRESPONSE']._serialized_end=258
+  _globals['_WISHLIST']._serialized_start=260
+  _globals['_WISHLIST']._serialized_end=291
+  _globals['_WISHLISTSHARE']._serialized_start=293
+  _globals['_WISHLISTSHARE']._serialized_end=329
+  _globals['_WISHLISTSERVICE']._serialized_start=332
+  _globals['_WISHLISTSERVICE']._serialized_end=923
 # @@protoc_insertion_point(module_scope)

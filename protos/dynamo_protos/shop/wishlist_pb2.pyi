@@ -60,6 +60,43 @@ class WishRequest(_message.Message):
 Global___WishRequest: _TypeAlias = WishRequest  # noqa: Y015
 
 @_typing.final
+class MergeWishlistsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_ID_FIELD_NUMBER: _builtins.int
+    SOURCE_USER_ID_FIELD_NUMBER: _builtins.int
+    user_id: _builtins.str
+    source_user_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        user_id: _builtins.str = ...,
+        source_user_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["source_user_id", b"source_user_id", "user_id", b"user_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MergeWishlistsRequest: _TypeAlias = MergeWishlistsRequest  # noqa: Y015
+
+@_typing.final
+class MergeWishlistsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MergeWishlistsResponse: _TypeAlias = MergeWishlistsResponse  # noqa: Y015
+
+@_typing.final
 class Wishlist(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

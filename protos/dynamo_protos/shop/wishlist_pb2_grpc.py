@@ -50,6 +50,11 @@ class WishlistServiceStub:
                 request_serializer=dynamo__protos_dot_shop_dot_wishlist__pb2.WishRequest.SerializeToString,
                 response_deserializer=dynamo__protos_dot_shop_dot_wishlist__pb2.Wishlist.FromString,
                 _registered_method=True)
+        self.MergeWishlists = channel.unary_unary(
+                '/shop.v1.WishlistService/MergeWishlists',
+                request_serializer=dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsRequest.SerializeToString,
+                response_deserializer=dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsResponse.FromString,
+                _registered_method=True)
         self.ShareWishlist = channel.unary_unary(
                 '/shop.v1.WishlistService/ShareWishlist',
                 request_serializer=dynamo__protos_dot_shop_dot_wishlist__pb2.WishlistRequest.SerializeToString,
@@ -95,6 +100,13 @@ class WishlistServiceServicer:
 
     def RemoveWish(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MergeWishlists(self, request, context):
+        """Moves another user's products to this user's list, as far as it has room. Idempotent.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -149,6 +161,11 @@ def add_WishlistServiceServicer_to_server(servicer, server):
                     servicer.RemoveWish,
                     request_deserializer=dynamo__protos_dot_shop_dot_wishlist__pb2.WishRequest.FromString,
                     response_serializer=dynamo__protos_dot_shop_dot_wishlist__pb2.Wishlist.SerializeToString,
+            ),
+            'MergeWishlists': grpc.unary_unary_rpc_method_handler(
+                    servicer.MergeWishlists,
+                    request_deserializer=dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsRequest.FromString,
+                    response_serializer=dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsResponse.SerializeToString,
             ),
             'ShareWishlist': grpc.unary_unary_rpc_method_handler(
                     servicer.ShareWishlist,
@@ -257,6 +274,33 @@ class WishlistService:
             '/shop.v1.WishlistService/RemoveWish',
             dynamo__protos_dot_shop_dot_wishlist__pb2.WishRequest.SerializeToString,
             dynamo__protos_dot_shop_dot_wishlist__pb2.Wishlist.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MergeWishlists(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shop.v1.WishlistService/MergeWishlists',
+            dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsRequest.SerializeToString,
+            dynamo__protos_dot_shop_dot_wishlist__pb2.MergeWishlistsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -36,6 +36,8 @@ class WishlistServiceStub:
     AddWish: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]
     """INVALID_ARGUMENT if the catalog does not sell the product."""
     RemoveWish: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]
+    MergeWishlists: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.MergeWishlistsRequest, _wishlist_pb2.MergeWishlistsResponse]
+    """Moves another user's products to this user's list, as far as it has room. Idempotent."""
     ShareWishlist: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]
     """Returns a token that lets anyone read the list. It replaces the previous token."""
     UnshareWishlist: _grpc.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]
@@ -52,6 +54,8 @@ class WishlistServiceAsyncStub(WishlistServiceStub):
     AddWish: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]  # type: ignore[assignment]
     """INVALID_ARGUMENT if the catalog does not sell the product."""
     RemoveWish: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishRequest, _wishlist_pb2.Wishlist]  # type: ignore[assignment]
+    MergeWishlists: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.MergeWishlistsRequest, _wishlist_pb2.MergeWishlistsResponse]  # type: ignore[assignment]
+    """Moves another user's products to this user's list, as far as it has room. Idempotent."""
     ShareWishlist: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]  # type: ignore[assignment]
     """Returns a token that lets anyone read the list. It replaces the previous token."""
     UnshareWishlist: _aio.UnaryUnaryMultiCallable[_wishlist_pb2.WishlistRequest, _wishlist_pb2.WishlistShare]  # type: ignore[assignment]
@@ -83,6 +87,14 @@ class WishlistServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _wishlist_pb2.WishRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_wishlist_pb2.Wishlist, _abc.Awaitable[_wishlist_pb2.Wishlist]]: ...
+
+    @_abc_1.abstractmethod
+    def MergeWishlists(
+        self,
+        request: _wishlist_pb2.MergeWishlistsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_wishlist_pb2.MergeWishlistsResponse, _abc.Awaitable[_wishlist_pb2.MergeWishlistsResponse]]:
+        """Moves another user's products to this user's list, as far as it has room. Idempotent."""
 
     @_abc_1.abstractmethod
     def ShareWishlist(

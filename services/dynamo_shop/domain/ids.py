@@ -40,6 +40,11 @@ def is_guest(user_id: str) -> bool:
     return user_id.startswith(GUEST_PREFIX)
 
 
+def tracking_id_of(shipment_id: str) -> str:
+    """Return the shop's own id of a shipment. It does not reveal the order id."""
+    return f"t{hash_text(shipment_id).hex()[:16]}"
+
+
 def check_card_token(token: str) -> None:
     """Validate a token without echoing it: the caller may have sent a card number by mistake."""
     if not _TOKEN.fullmatch(token):

@@ -137,9 +137,21 @@ def owed_failures_total(order: Order) -> Money:
     return total(order.total.currency_code, amounts)
 
 
+def cancellation_due_total(order: Order) -> Money:
+    """Return what a cancellation has yet to refund, apart from the refunds that the order lists."""
+    account = derive_account(order)
+    if not is_cancelled(order) or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
+        return account.captured.times(0)
+    return _at_least_zero(account.kept - account.unpaid - shortfall_total(order))
+
+
 def owed_total(order: Order) -> Money:
-    """Return the refunds that are due and have not reached the customer."""
-    return derive_account(order).unpaid + shortfall_total(order) + owed_failures_total(order)
+    """Return the refunds that are due and have not reached the customer.
+
+    That of a cancellation counts once it has been declined.
+    """
+    owed = derive_account(order).unpaid + shortfall_total(order) + owed_failures_total(order)
+    return owed + cancellation_due_total(order) if order.cancellation_refund_declined else owed
 
 
 def refundable_total(order: Order) -> Money:

@@ -10,14 +10,17 @@ from collections import Counter
 from collections.abc import Iterable
 
 from dynamo_protos.shop import order_pb2
+from dynamo_protos.shop.common_pb2 import Line
 from dynamo_protos.shop.order_pb2 import Order, OrderReturn
 from dynamo_protos.shop.pricing_pb2 import Charge, TaxShare
 from dynamo_shop.domain.money import Money, allocate, as_message
 from dynamo_shop.domain.order_accounts import derive_account, lost_refunds_total
 from dynamo_shop.domain.orders import (
     count_goods,
+    count_units,
     has_refund_in_flight,
     is_cancelled,
+    lines_of,
     list_charges,
     list_credited_goods,
     read_amount,
@@ -45,10 +48,10 @@ def extend_credits(order: Order, now_ms: int) -> None:
     left, tax_left = left - credited, tax_left - credited_tax
     waiting = lost_refunds_total(order, only_unresolved=True).times(int(len(left) > 1))
     due_nanos, returned = _count_due_nanos(order, waiting) - credited.total(), Counter[str]()
-    for each in list_credited_goods(order):
-        if not each.is_in_credits:
-            each.is_in_credits = True
-            returned += _weigh_return(order, each)
+    goods = [each for each in list_credited_goods(order) if not each.is_in_credits]
+    for each in goods:
+        each.is_in_credits = True
+        returned += _weigh_return(order, each)
     parts = _take(order, due_nanos, returned & left)
     parts += _take(order, due_nanos - parts.total(), left - parts)
     if not parts:
@@ -59,8 +62,12 @@ def extend_credits(order: Order, now_ms: int) -> None:
         shares.append(_build_share(order, rate, nanos, min(tax.rounded().nanos, tax_left[rate])))
     tax_nanos = sum(read_amount(order, each.tax).nanos for each in shares)
     whole = _build_share(order, "", parts.total(), tax_nanos)
-    order.credits.append(
-        order_pb2.Credit(total=whole.total, tax=whole.tax, tax_shares=shares, at_ms=now_ms)
+    units = count_goods(goods)
+    if parts == left:  # nothing of the sale remains
+        units += count_units(lines_of(order)) - count_goods(list_credited_goods(order))
+    lines = [Line(product_id=id, quantity=quantity) for id, quantity in units.items()]
+    order.credits.add(
+        total=whole.total, tax=whole.tax, tax_shares=shares, at_ms=now_ms, lines=lines
     )
 
 

@@ -7,6 +7,7 @@ from dynamo_protos.shop import common_pb2, order_pb2
 from dynamo_protos.shop.order_pb2 import Order, PaymentShare
 from dynamo_protos.shop.pricing_pb2 import Charge
 from dynamo_protos.shop.warehouse_pb2 import JOB_STATE_PACKED, Pick
+from dynamo_shop.domain.ids import tracking_id_of
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 
 REDEMPTIONS_MAX = 10_000
@@ -118,6 +119,13 @@ def drop_refunded_units(order: Order, picks: Sequence[Pick]) -> None:
                 del pick.lines[at]
 
 
+def list_parcel_lines(order: Order) -> list[common_pb2.Line]:
+    """Return the units that ship. An order that was wholly refunded and ships anyway has all."""
+    parcel = Pick(lines=lines_of(order))
+    drop_refunded_units(order, [parcel])
+    return list(parcel.lines) or lines_of(order)
+
+
 def list_open(order: Order) -> list[order_pb2.OrderReturn]:
     """Return the returns and refunds that await a parcel or a payment."""
     accepted = list_accepted(list_refunds(order))
@@ -168,6 +176,14 @@ def is_shipped(order: Order) -> bool:
         order_pb2.FULFILMENT_STATE_DELIVERED,
         order_pb2.FULFILMENT_STATE_RETURNED,
     )
+
+
+def is_only_packed(order: Order) -> bool:
+    """Return whether the shop has created a shipment, and staff have named no carrier for it.
+
+    Such an order is SHIPPED, but its parcel may not have left, and it has no tracking number.
+    """
+    return not order.tracking.carrier and order.tracking_id == tracking_id_of(order.order_id)
 
 
 def is_cancelled(order: Order) -> bool:

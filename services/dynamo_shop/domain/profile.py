@@ -27,10 +27,11 @@ def check_profile(profile: ShopProfile) -> None:
         _check_line(field, getattr(profile, field))
     if "=?" in profile.name:  # a From header would decode it
         raise InvalidArgument("name", 'name must not contain "=?"')
-    if len(lines := profile.address.split("\n")) > ADDRESS_LINES_MAX:
-        raise InvalidArgument("address", f"address must have at most {ADDRESS_LINES_MAX} lines")
-    for line in lines:
-        _check_line("address", line)
+    for field in ("address", "return_address"):
+        if len(lines := getattr(profile, field).split("\n")) > ADDRESS_LINES_MAX:
+            raise InvalidArgument(field, f"{field} must have at most {ADDRESS_LINES_MAX} lines")
+        for line in lines:
+            _check_line(field, line)
     if profile.email:
         check_email("email", profile.email)
     if not re.fullmatch("([0-9a-f]{64})?", profile.logo_media_id):
@@ -55,6 +56,14 @@ def describe_business(profile: ShopProfile) -> list[str]:
         profile.phone,
     ]
     return [line.strip() for line in lines if line.strip()]
+
+
+def describe_return_address(profile: ShopProfile) -> list[str]:
+    """Return the label of a returned parcel as lines; none if the shop has no address."""
+    text = profile.return_address.strip()
+    if not text and profile.address.strip():
+        text = f"{profile.legal_name or profile.name}\n{profile.address}"
+    return [line.strip() for line in text.split("\n") if line.strip()]
 
 
 def list_legal_pages(profile: ShopProfile) -> dict[str, str]:

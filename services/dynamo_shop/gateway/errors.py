@@ -38,6 +38,8 @@ _CUT_OFF = (
     "checkout do not; retry later"
 )
 _CARD_NUMBER = re.compile(r"(?<![0-9a-f])\d(?:[\s-]?\d){11,18}(?![0-9a-f])")
+_PHONE_DIGITS = 13
+"""Digits after a + are a phone number up to this length. Most cards have 14 to 19."""
 
 
 class HttpError(ShopError):
@@ -108,4 +110,10 @@ def report_error(error: ShopError) -> HttpError:
 
 def hide_card_numbers(text: str) -> str:
     """Mask what may be a card number that was typed into the wrong field, and make valid UTF-8."""
-    return _CARD_NUMBER.sub("(hidden)", text).encode(errors="replace").decode()
+    return _CARD_NUMBER.sub(_mask, text).encode(errors="replace").decode()
+
+
+def _mask(match: re.Match[str]) -> str:
+    has_plus = match.string.endswith("+", 0, match.start())
+    is_phone = has_plus and sum(map(str.isdigit, match[0])) <= _PHONE_DIGITS
+    return match[0] if is_phone else "(hidden)"

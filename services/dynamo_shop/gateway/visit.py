@@ -447,7 +447,12 @@ class Visit:
         return tokens
 
     async def adopt(self, tokens: user_pb2.Tokens, browser: bool) -> None:
-        """Continue as the owner of the tokens, with the cart that was filled so far."""
+        """Continue as the owner of the tokens, with the cart and wishlist that a guest filled."""
+        if is_guest(self.user_id):
+            with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
+                await self.call(
+                    "wishlist.MergeWishlists", source_user_id=self.user_id, user_id=tokens.user_id
+                )
         if browser:
             self._issue_guest_cookie()
         target = self._guest_id if is_guest(tokens.user_id) else tokens.user_id

@@ -31,6 +31,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         "unit/dynamo_shop/gateway/test_storefront_sign_out.py::test_a_browser_remembers_few_sessions",
     ),
     Bound(
+        "products that a browser saves before signing in",
+        ("dynamo_shop.gateway.storefront.pending_wishes:PENDING_WISHES_MAX",),
+        "the oldest is forgotten",
+        "",
+        "unit/dynamo_shop/gateway/test_storefront_wishes.py::test_a_browser_remembers_few_wishes",
+    ),
+    Bound(
         "retired guest carts of a browser",
         ("dynamo_shop.gateway.cookies:RETIRED_MAX",),
         "the oldest is no longer merged",

@@ -22,6 +22,7 @@ from dynamo_shop.runtime.hosting.server import ShopServer, start_server
 from dynamo_shop.runtime.peers import Peers
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.registry import SERVICES
+from dynamo_shop.services.shipping.carriers import CarrierSettings
 from dynamo_shop.services.vault.encryption import KEY_BYTES
 from dynamo_shop.services.vault.servicer import vault_service
 from dynamo_shop.tools.simulated.provider.ledger import Ledger
@@ -144,7 +145,7 @@ async def running_shop(
             await server.stop(0)
 
 
-class _Sink:
+class MailSink:
     """A mail server that takes everything."""
 
     def __init__(self) -> None:
@@ -157,10 +158,14 @@ class _Sink:
 
 @asynccontextmanager
 async def whole_shop(
-    ledger_file: Path, stripe: StripeSettings | None = None
+    ledger_file: Path,
+    stripe: StripeSettings | None = None,
+    *,
+    sink: MailSink | None = None,
+    carriers: CarrierSettings | None = None,
 ) -> AsyncIterator[Shop]:
     """Serve everything, including the vault, a fault-free provider and an SMTP server."""
-    sink = _Sink()
+    sink = sink or MailSink()
     mails = await asyncio.get_running_loop().create_server(lambda: SMTP(sink), "127.0.0.1", 0)
     port, tables = mails.sockets[0].getsockname()[1], FakeTables()
     tables.known.clear()
@@ -168,12 +173,15 @@ async def whole_shop(
         provider = provider_service(ledger, ProviderFaults(), Random(1), True)
         payment = SERVICES["payment"]
         payment = replace(payment, make=partial(payment.make, stripe=stripe))
+        shipping = SERVICES["shipping"]
+        shipping = replace(shipping, make=partial(shipping.make, settings=carriers))
+        vault = vault_service(bytes(KEY_BYTES), stripe is None)
         async with (
             running_shop(
-                names=[name for name in SERVICES if name != "payment"],
+                names=[name for name in SERVICES if name not in ("payment", "shipping")],
                 others={"smtp": f"127.0.0.1:{port}"},
                 tables=tables,
-                more=[payment, vault_service(bytes(KEY_BYTES), stripe is None), provider],
+                more=[payment, shipping, vault, provider],
             ) as shop,
             background_work(shop, "payment", "order", "checkout"),
         ):

@@ -18,7 +18,7 @@ from dynamo_shop.domain.addresses import format_address
 from dynamo_shop.domain.json_messages import format_amount, get_enum_names
 from dynamo_shop.domain.money import NANOS, Money, as_message, from_message, total
 from dynamo_shop.domain.order_accounts import find_hold, owed_total
-from dynamo_shop.domain.orders import items_total, owed_for
+from dynamo_shop.domain.orders import is_only_packed, items_total, owed_for
 from dynamo_shop.domain.places import list_country_names, name_country
 from dynamo_shop.domain.time_zones import convert_time, format_document_date, format_time
 from dynamo_shop.gateway.storefront.artwork import (
@@ -93,6 +93,7 @@ def load_templates() -> jinja2.Environment:
             name: f"/static/{name}?v={file.version}" for name, file in load_static_files().items()
         },
     }
+    environment.tests["only_packed"] = is_only_packed
     environment.tests["zero"] = lambda money: not (money.units or money.nanos)
     return environment
 

@@ -9,6 +9,7 @@ NOTICES = {
     "saved": "Your changes are saved.",
     "removed": "Removed.",
     "registered": "Welcome! Your account is ready.",
+    "registered_only": "Your account is ready, but we could not sign you in. Try again.",
     "signed_out": "You are signed out.",
     "signed_out_here": (
         "You are signed out of this browser, but the shop could not end your session yet. "
@@ -21,9 +22,10 @@ NOTICES = {
     "erased": "Your account is erased. Data that an open order needs follows once it has shipped.",
     "reviewed": "Thank you for your review.",
     "wished": "Saved to your wishlist.",
+    "wish_pending": "Sign in or create an account, and we will save the item to your wishlist.",
     "unshared": "The link to your wishlist has stopped working.",
     "ordered": "Thank you! Your order is confirmed, and an email is on its way.",
-    "cancelled": "The order is cancelled. Any charge is refunded.",
+    "cancelled": "The order is cancelled.",
     "return": "The return is registered. The refund follows when the parcel arrives.",
     "empty": "There is nothing to pay for. If you have just paid, your order is in your account.",
     "shipped": "The order is marked as shipped, and the customer is told.",

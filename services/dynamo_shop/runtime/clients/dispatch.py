@@ -4,7 +4,7 @@ from dynamo_protos.shop import shipping_pb2, shipping_pb2_grpc, warehouse_pb2, w
 from dynamo_protos.shop.order_pb2 import Order
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.order_accounts import find_hold
-from dynamo_shop.domain.orders import drop_refunded_units, lines_of
+from dynamo_shop.domain.orders import lines_of, list_parcel_lines
 from dynamo_shop.domain.settings import (
     CANCEL_WINDOW_S,
     DEMO_FULFILMENT,
@@ -30,7 +30,7 @@ class Dispatcher:
         No carrier is booked if staff have named one. An order on hold gets no pick job, and ships
         only if it is already packed.
         """
-        id, lines = order.order_id, lines_of(order)
+        id = order.order_id
         is_held = bool(find_hold(order))
         if is_held or self._has_warehouse:
             job = await (
@@ -42,10 +42,8 @@ class Dispatcher:
             if job.state != warehouse_pb2.JOB_STATE_PACKED:
                 return ""
         option = "" if order.tracking.carrier else order.shipping_option
-        parcel = warehouse_pb2.Pick(lines=lines)
-        drop_refunded_units(order, [parcel])  # none are left if staff ship it anyway
         request = shipping_pb2.CreateShipmentRequest(
-            shipment_id=id, address=order.address, lines=parcel.lines or lines, option=option
+            shipment_id=id, address=order.address, lines=list_parcel_lines(order), option=option
         )
         shipment = await call_peer(self._shipping.CreateShipment, request, deadline.left_ms())
         return str(shipment.tracking_id)

@@ -18,11 +18,13 @@ from dynamo_protos.shop import (
 )
 from dynamo_protos.shop.common_pb2 import Line
 from dynamo_protos.shop.warehouse_pb2 import Pick
+from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.ids import DEFAULT_WAREHOUSE
 from dynamo_shop.domain.money import as_message, total
 from dynamo_shop.domain.order_accounts import list_paid_by_hand
 from dynamo_shop.domain.orders import drop_refunded_units, lines_of, payments_of, read_amount
 from dynamo_shop.runtime.clients.dispatch import Dispatcher
+from dynamo_shop.runtime.failures import PERMANENT_CODES
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.services.checkout.paying import PaymentSteps
 from dynamo_shop.services.checkout.purchase import Purchase
@@ -93,6 +95,7 @@ class CancellationSteps:
 
         Once any money was captured, the whole order counts as paid and refunded, except for what
         staff have paid by hand, and for disputed payments, which the provider refuses to refund.
+        A declined refund is raised only after the other cards are repaid and the order is told.
         """
         order, restarts = purchase.order, purchase.log.restarts
         if not isinstance(voided := await self._paying.void(purchase, deadline), Succeeded):
@@ -104,6 +107,7 @@ class CancellationSteps:
             await call_peer(self._orders.GetOrder, get_order, deadline.left_ms())
         )
         was_captured, updates = False, []
+        refusal: PeerFailed | None = None
         for share in payments_of(order):
             id = share.payment_id
             get = payment_pb2.GetPaymentRequest(payment_id=id)
@@ -119,10 +123,21 @@ class CancellationSteps:
                 refund = payment_pb2.RefundRequest(
                     payment_id=id, request_id=request_id, amount=amount
                 )
-                await call_peer(self._payments.Refund, refund, deadline.left_ms())
+                try:
+                    await call_peer(self._payments.Refund, refund, deadline.left_ms())
+                except PeerFailed as error:
+                    if error.code not in PERMANENT_CODES:
+                        raise
+                    refusal = error
+                    continue
             if (repaid := read_amount(order, share.amount) - by_hand).nanos > 0:
                 refunded = order_pb2.PaymentShare(payment_id=id, amount=as_message(repaid))
                 updates.append(order_pb2.AdvanceRequest(refunded=refunded))
+        if refusal is not None:
+            paid = order_pb2.AdvanceRequest(payment_state=order_pb2.ORDER_PAYMENT_STATE_CAPTURED)
+            declined = order_pb2.AdvanceRequest(cancellation_refund_declined=True)
+            await self._advance(order.order_id, [paid, *updates, declined], deadline)
+            raise refusal
         if not was_captured:
             updates = [order_pb2.AdvanceRequest(payment_state=order_pb2.ORDER_PAYMENT_STATE_VOIDED)]
         await self._advance(order.order_id, updates, deadline)

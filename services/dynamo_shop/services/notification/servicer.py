@@ -23,7 +23,6 @@ from dynamo_protos.shop.order_pb2 import OrderChange
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.json_messages import build_user_record
-from dynamo_shop.domain.order_numbers import derive_order_number
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.events import ORDERS, consume, read_order_change
 from dynamo_shop.runtime.peers import call_peer
@@ -34,6 +33,8 @@ from dynamo_shop.services.notification.logic import (
     PUSH,
     SMS,
     build_notification,
+    build_subject,
+    is_news,
     kind_of,
     normalize_preferences,
 )
@@ -145,6 +146,8 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
         change = read_order_change(event)
         if change.event.at_ms <= self._host.wall_ms() - SENT_DAYS * 24 * 3600 * 1000:
             return
+        if not is_news(change):
+            return
         if not (to := await self._find_recipient(change, channel)):
             return
         user_id = change.order.user_id
@@ -154,7 +157,7 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
             return
         if channel != MAIL:
             await self._webhooks.send(notification, to)
-        elif not await self._send_mail(notification, to, change.event.at_ms):
+        elif not await self._send_mail(notification, to, change):
             return
         value = encode_message(notification)
         await self._sent.put(user_id, value, sort_key=key, timeout_ms=TIMEOUT_MS)
@@ -182,15 +185,14 @@ class NotificationService(notification_pb2_grpc.NotificationServiceServicer):
             return False
         return True
 
-    async def _send_mail(self, notification: Notification, to: str, date_ms: int) -> bool:
+    async def _send_mail(self, notification: Notification, to: str, change: OrderChange) -> bool:
         """Return False if the mail can never be delivered."""
-        number = derive_order_number(notification.order_id)
         request = email_pb2.SendMailRequest(
             mail_id=notification.notification_id,
             to=to,
-            subject=f"Order {number} {notification.kind.replace('_', ' ')}",
+            subject=build_subject(change),
             text=notification.text,
-            date_ms=date_ms,
+            date_ms=change.event.at_ms,
         )
         try:
             await call_peer(self._mails.SendMail, request, TIMEOUT_MS)

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.order_pb2 import Order, OrderEvent
 from dynamo_shop.domain.money import as_message
+from dynamo_shop.domain.order_accounts import cancellation_due_total
 from dynamo_shop.domain.orders import (
     charged_back_total,
     is_cancelled,
@@ -61,6 +62,9 @@ def _derive_events(before: Order, after: Order) -> Iterator[OrderEvent]:
         yield OrderEvent(kind="order.refunded", amount=amount)
     elif before.payment_state != after.payment_state and after.payment_state in _REFUNDED:
         yield OrderEvent(kind="order.refunded")
+    if after.cancellation_refund_declined and not before.cancellation_refund_declined:
+        due = as_message(cancellation_due_total(after))
+        yield OrderEvent(kind="order.refund_failed", amount=due)
     yield from _derive_late_failure_events(before, after)
     if (after.chargebacks, after.reinstated) != (before.chargebacks, before.reinstated):
         won = reinstated_total(after) - reinstated_total(before)

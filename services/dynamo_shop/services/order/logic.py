@@ -89,6 +89,7 @@ def confirm_order(submitted: Order) -> Order:
     del order.staff_refunds[:], order.late_failures[:], order.reinstated[:], order.credits[:]
     del order.lost_refunds[:]
     order.ClearField("tracking")
+    order.ClearField("cancellation_refund_declined")
     order.invoice_number, order.ships_anyway = "", False
     order.number = derive_order_number(order.order_id)
     order.state = order_pb2.ORDER_STATE_CONFIRMED
@@ -256,6 +257,8 @@ def advance_order(order: Order, request: order_pb2.AdvanceRequest) -> Order:
     )
     after.tracking_id = request.tracking_id or order.tracking_id
     _check_combination(after)
+    if request.cancellation_refund_declined and is_cancelled(after):
+        after.cancellation_refund_declined = True
     if request.paid_by_hand:
         settle_cancellation(after)
     return after

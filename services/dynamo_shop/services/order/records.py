@@ -50,7 +50,7 @@ PUBLISH_TIMEOUT_MS = 1_000
 DEFERRED_MAX = 64
 """New orders that await their publication. Beyond this, callers wait for it."""
 LARGE_ORDER_BYTES = 300_000
-"""The events of a larger order omit product names and the lines of other returns."""
+"""The events of a larger order omit product names, and the lines of credits and other returns."""
 
 
 class StoredOrder(NamedTuple):
@@ -276,6 +276,8 @@ def _build_event(order: Order, event: OrderEvent) -> Event:
         for each in change.order.returns:
             if each.return_id != event.return_id:
                 each.ClearField("lines")
+        for credit in change.order.credits:
+            credit.ClearField("lines")
     attributes = {"currency": order.total.currency_code, "country": order.address.country}
     id = f"{order.order_id}/{event.sequence}{event.restore_id}"
     return events.build_event(event.kind, order.order_id, change, id, attributes)

@@ -5,7 +5,6 @@
 Carrier reports may be late, duplicated or reordered, so the state only moves forward.
 """
 
-import hashlib
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
@@ -21,7 +20,6 @@ from dynamo_shop.domain.ids import check_id
 
 LINES_MAX = 500
 """Matches the cart limit."""
-ID_HEX = 16
 
 _FORMAT = 1
 
@@ -43,11 +41,6 @@ class Shipment(NamedTuple):
     option: str = ""
     carrier: str = ""
     """Chosen at creation, so that retries and cancellations reach the same carrier."""
-
-
-def tracking_id_of(shipment_id: str) -> str:
-    """Derive a tracking id that does not reveal the order id."""
-    return f"t{hashlib.sha256(shipment_id.encode()).hexdigest()[:ID_HEX]}"
 
 
 def create_shipment(

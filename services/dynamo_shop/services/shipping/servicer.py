@@ -6,7 +6,7 @@ from contextlib import suppress
 from dynamo_client import Conflict, StrongItem
 from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, PeerFailed
-from dynamo_shop.domain.ids import check_id
+from dynamo_shop.domain.ids import check_id, tracking_id_of
 from dynamo_shop.domain.places import check_places
 from dynamo_shop.domain.settings import DEMO_FULFILMENT
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
@@ -32,7 +32,6 @@ from dynamo_shop.services.shipping.logic import (
     cancel_shipment,
     create_shipment,
     from_value,
-    tracking_id_of,
 )
 from dynamo_shop.services.shipping.rates import build_default_rates, parse_rates
 from dynamo_shop.store.policies import Policy, PolicyTable

@@ -10,12 +10,20 @@ from contextlib import suppress
 from typing import Any
 
 from dynamo_protos.shop import privacy_pb2, wishlist_pb2_grpc
-from dynamo_protos.shop.wishlist_pb2 import Wishlist, WishlistRequest, WishlistShare, WishRequest
+from dynamo_protos.shop.wishlist_pb2 import (
+    MergeWishlistsRequest,
+    MergeWishlistsResponse,
+    Wishlist,
+    WishlistRequest,
+    WishlistShare,
+    WishRequest,
+)
 from dynamo_shop.domain.errors import InvalidArgument, LimitExceeded, NotFound, PeerFailed
 from dynamo_shop.domain.ids import ID_CHARS_MAX, check_id, hash_text
 from dynamo_shop.domain.json_messages import build_user_record
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.references import is_unknown_product
+from dynamo_shop.runtime.failures import after_first_write
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.util.deadline import Deadline
@@ -58,6 +66,25 @@ class WishlistService(wishlist_pb2_grpc.WishlistServiceServicer):
         products = await self._open(request.user_id, deadline).get()
         await self._open(request.user_id, deadline).remove(request.product_id)
         return Wishlist(product_ids=sorted(products - {request.product_id}))
+
+    @write_rpc
+    async def MergeWishlists(
+        self, request: MergeWishlistsRequest, timeout_ms: float
+    ) -> MergeWishlistsResponse:
+        """Add before removing, so that a failure in between loses nothing."""
+        source, target, deadline = request.source_user_id, request.user_id, Deadline(timeout_ms)
+        check_id("source_user_id", source)
+        check_id("user_id", target)
+        wishes = await self._open(source, deadline).get()
+        if wishes and source != target:
+            kept = set(await self._open(target, deadline).get())
+            with after_first_write():
+                for id in sorted(wishes):
+                    if id in kept or len(kept) < WISHES_MAX:
+                        kept.add(id)
+                        await self._open(target, deadline).add(id)
+                        await self._open(source, deadline).remove(id)
+        return MergeWishlistsResponse()
 
     @write_rpc
     async def ShareWishlist(self, request: WishlistRequest, timeout_ms: float) -> WishlistShare:

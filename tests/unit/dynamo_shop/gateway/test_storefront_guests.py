@@ -61,6 +61,18 @@ async def test_a_guest_buys_and_finds_the_order_from_another_browser(tmp_path: P
         assert (await web.call("user.GetUser", email=EMAIL)).user_id == member.user_id
 
 
+async def test_finding_an_order_asks_before_it_signs_an_account_out(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        order = {"order_id": await pay(await start_guest(web)), "email": EMAIL}
+        bob = await Shopper(web).register("bob")
+        assert "signs you out" in (await bob.open("/find-order")).text
+        assert (await bob.submit("/find-order", 422, **order)).invalid_fields == ["sign_out"]
+        await bob.submit("/find-order", 422, email="bob@example.com", sign_out="on")
+        assert (await bob.client.get("/api/auth/session")).json()["user_id"] == bob.user_id
+        await bob.submit("/find-order", **order)
+        assert bob.url == f"/orders/{order['order_id']}"
+
+
 async def test_a_guest_has_no_account_features_and_keeps_the_cart_on_registering(
     tmp_path: Path,
 ) -> None:

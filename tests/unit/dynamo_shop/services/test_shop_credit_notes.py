@@ -86,6 +86,23 @@ def test_goods_are_credited_at_their_own_rate(is_returned: bool) -> None:
         extend_credits(order, 1)
     (credit,) = order.credits
     assert (credit.total, sum_taxes(credit.tax_shares)) == (price, {"7": Decimal("0.70")})
+    assert list(credit.lines) == lines
+
+
+def test_a_credit_names_the_units_that_it_takes_off_the_sale() -> None:
+    order = build_order(mugs=2)
+    order.lines.add(product_id="book", quantity=1)
+    order.lines.add(product_id="mug", quantity=2)
+    refunded = order.refunds.add(amount=euros(1))
+    extend_credits(order, 1)
+    mug = Line(product_id="mug", quantity=1)
+    order.staff_refunds.add(refunded_lines=[mug], refund=euros(35), state="RETURN_STATE_REFUNDED")
+    refunded.amount.CopyFrom(euros(36))
+    extend_credits(order, 2)
+    order.fulfilment_state = order_pb2.FULFILMENT_STATE_CANCELLED
+    extend_credits(order, 3)
+    book = Line(product_id="book", quantity=1)
+    assert [list(each.lines) for each in order.credits] == [[], [mug], [book, mug]]
 
 
 @settings(max_examples=scale_examples(30))
@@ -172,6 +189,7 @@ async def test_pages_show_the_credit_note_and_the_payment_mode(tmp_path: Path) -
         (link,) = [each for each in sam.page.find_links("/orders/") if "credit-notes" in each]
         text = (await sam.open(link)).text
         assert "Corrects INV-000001" in text
+        assert "Items credited 1 × Mug" in text
         assert "Total credited $17.98" in text
         await sam.open(link.replace("CN-000001", "CN-000002"), 404)
         await (await Shopper(web).register("eve")).open(link, 404)

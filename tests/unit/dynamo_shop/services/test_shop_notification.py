@@ -99,10 +99,13 @@ async def test_each_notification_is_sent_once_under_redelivery(
         "has shipped. Tracking: T1",
         "was delivered.",
         ": we could not accept the return.",
-        "was cancelled. Any payment will be returned.",
+        "was cancelled. If you were charged, we will tell you about the refund.",
+        ": we could not refund 1,234.50 EUR to your card. We still owe it, and will try again or "
+        "contact you.",
         "was refunded: 1,234.50 EUR.",
     }
-    assert "2 x {{ Mug }} Bcc: x" in find_files(tmp_path, "mails/*.eml")[0].read_text()
+    mails = [file.read_text() for file in find_files(tmp_path, "mails/*.eml")]
+    assert sum("2 x {{ Mug }} Bcc: x" in mail for mail in mails) == 4
 
 
 async def test_failing_webhook_is_retried_and_delays_no_mail(

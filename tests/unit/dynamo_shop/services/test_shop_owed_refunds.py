@@ -17,7 +17,7 @@ from dynamo_protos.shop import checkout_pb2, inventory_pb2, order_pb2, payment_p
 from dynamo_protos.shop.common_pb2 import Line
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.money import from_message
-from dynamo_shop.domain.order_accounts import derive_account
+from dynamo_shop.domain.order_accounts import derive_account, owed_total
 from dynamo_shop.domain.orders import is_shipped, owed_for, refunded_total, sum_refunds
 from dynamo_shop.services.order.logic import as_value
 from dynamo_shop.services.order.returns import RETRIES_MAX
@@ -224,6 +224,39 @@ async def test_a_cancellation_that_owes_a_refund_never_expires(
     assert not (await shop.ask(*list_stuck)).sagas
     account = derive_account(await shop.get_order(id))
     assert (account.paid_by_hand, account.kept.nanos) == (from_message("total", order.total), 0)
+
+
+@pytest.mark.parametrize("cards", [("norefund", "good"), ("good", "norefund")])
+@in_shop
+async def test_a_cancellation_repays_the_other_card_and_owes_the_declined_one(
+    shop: JourneyScenario, cards: tuple[str, ...]
+) -> None:
+    id = (await shop.buy("ann", 2, *cards, shipping_option="standard")).order_id
+    await passing(2)
+    await shop.cancel(id)
+    await passing(60)
+    await shop.ask("checkout", "RetrySaga", checkout_pb2.RetrySagaRequest(order_id=id))
+    order = await shop.get_order(id)
+    declined = order.payments[cards.index("norefund")]
+    assert shop.bank.captured() == {declined.payment_id: declined.amount}
+    assert owed_total(order) == from_message("amount", declined.amount)
+    failures = [each.amount for each in order.history if each.kind == "order.refund_failed"]
+    assert failures == [declined.amount]
+
+
+@in_shop
+async def test_a_cancellation_owes_nothing_after_a_retry_succeeds(shop: JourneyScenario) -> None:
+    id = (await shop.buy("ann", shipping_option="standard")).order_id
+    await passing(2)
+    shop.bank.declines_refunds = True
+    await shop.cancel(id)
+    await passing(60)
+    assert owed_total(await shop.get_order(id)).nanos
+    shop.bank.declines_refunds = False
+    await shop.ask("checkout", "RetrySaga", checkout_pb2.RetrySagaRequest(order_id=id))
+    await passing(2)
+    assert not owed_total(await shop.get_order(id)).nanos
+    assert not shop.bank.captured()
 
 
 @pytest.mark.slow

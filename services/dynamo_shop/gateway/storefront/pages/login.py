@@ -1,7 +1,7 @@
 """Registration, signing in and out, guests, and the choice of currency."""
 
 from functools import partial
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from starlette.responses import Response
 
@@ -12,6 +12,7 @@ from dynamo_shop.gateway.routes.login import LOG_OUT, REGISTER, START_GUEST, STA
 from dynamo_shop.gateway.routes.order import LIST_ORDERS
 from dynamo_shop.gateway.routes.user import GET_ME, UPDATE_ME
 from dynamo_shop.gateway.storefront.page import Page
+from dynamo_shop.gateway.storefront.pending_wishes import WISHES, save_pending_wishes
 from dynamo_shop.gateway.storefront.view import CURRENCY, View, choose_local_url
 from dynamo_shop.runtime.traffic import Traffic
 
@@ -36,12 +37,14 @@ async def continue_as_guest(view: View) -> Response:
 
 
 async def show_order_search(view: View) -> Response:
-    return await view.render("find_order.html")
+    return await view.render("find_order.html", is_signed_in=_is_signed_in(view))
 
 
 async def find_order(view: View) -> Response:
     if not (id := view.form["order_id"].rstrip(".")):  # the email's sentence ends with it
         raise invalid({"order_id": "enter the order number from your confirmation email"})
+    if _is_signed_in(view) and not view.form["sign_out"]:
+        raise invalid({"sign_out": "confirm that you want to be signed out of your account"})
     await view.run(START_GUEST, email=view.form["email"], order_id=id)
     if number := parse_order_number(id):
         listed = await view.run(LIST_ORDERS, limit=100)
@@ -51,13 +54,19 @@ async def find_order(view: View) -> Response:
 
 async def register(view: View) -> Response:
     await view.run(REGISTER, **view.form.pick("name", "email", "password"))
-    await _start_session(view)
-    return view.redirect(_find_destination(view), "registered")
+    destination = _find_destination(view)
+    try:
+        await _start_session(view)
+    except HttpError:  # the account exists, so this form cannot be sent again
+        return view.redirect(f"/login?{urlencode({'next': destination})}", "registered_only")
+    await save_pending_wishes(view)
+    return view.redirect(destination, "registered")
 
 
 async def sign_in(view: View) -> Response:
     await _start_session(view)
-    return view.redirect(_find_destination(view))
+    has_wished = await save_pending_wishes(view)
+    return view.redirect(_find_destination(view), "wished" if has_wished else "")
 
 
 async def sign_out(view: View) -> Response:
@@ -67,6 +76,7 @@ async def sign_out(view: View) -> Response:
         if error.reason != "UNAUTHENTICATED":  # another tab has already signed out
             raise
     view.visit.cookies.set(CURRENCY, "")
+    view.visit.cookies.set(WISHES, "")
     is_pending = view.visit.cookies.list_signed_out()
     return view.redirect("/", "signed_out_here" if is_pending else "signed_out")
 
@@ -88,6 +98,11 @@ async def _start_session(view: View) -> None:
         await view.attempt(view.run(UPDATE_ME, currency_code=view.currency))
     elif user := await view.attempt(view.run(GET_ME)):
         view.visit.cookies.set(CURRENCY, user.currency_code)
+
+
+def _is_signed_in(view: View) -> bool:
+    """A login that could not be checked may be an account's."""
+    return view.visit.is_registered or view.visit.login_failure is not None
 
 
 def _find_destination(view: View) -> str:

@@ -12,6 +12,7 @@ from dynamo_protos.shop import order_pb2
 from dynamo_protos.shop.pricing_pb2 import TaxShare
 from dynamo_shop.domain.money import as_message
 from dynamo_shop.domain.order_accounts import (
+    cancellation_due_total,
     derive_account,
     lost_refunds_total,
     owed_failures_total,
@@ -28,6 +29,7 @@ from dynamo_shop.domain.orders import (
     list_charges,
     read_amount,
 )
+from dynamo_shop.domain.profile import describe_return_address
 from dynamo_shop.gateway.errors import invalid, not_found
 from dynamo_shop.gateway.routes.order import (
     CANCEL,
@@ -64,6 +66,8 @@ async def show_order(view: View) -> Response:
         "account/order.html",
         order=order,
         shipment=shipment,
+        cancellation_due=as_message(cancellation_due_total(order)),
+        return_address=describe_return_address(view.shared.shop.profile),
         refunded=as_message(delivered_refunds_total(order)),
         failed_late=as_message(owed_failures_total(order)),
         charged_back=as_message(charged_back_total(order)),
@@ -125,6 +129,7 @@ async def show_credit_note(view: View) -> Response:
         "account/credit_note.html",
         invoice=await view.run(GET_INVOICE, order_id=order.order_id),
         credit=credit,
+        names={line.product_id: line.name for line in order.lines},
         taxes=_list_taxes(order, credit.tax_shares),
     )
 

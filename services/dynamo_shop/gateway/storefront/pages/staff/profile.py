@@ -12,7 +12,17 @@ from dynamo_shop.gateway.routes.config import GET_PROFILE, PUT_PROFILE
 from dynamo_shop.gateway.storefront.editing import Values, declare_editor, merge_edits, upload_image
 from dynamo_shop.gateway.storefront.view import View
 
-_DETAILS = ("name", "tagline", "legal_name", "address", "tax_id", "registration", "email", "phone")
+_DETAILS = (
+    "name",
+    "tagline",
+    "legal_name",
+    "address",
+    "return_address",
+    "tax_id",
+    "registration",
+    "email",
+    "phone",
+)
 
 
 async def show_details(view: View) -> Response:
