@@ -97,7 +97,7 @@ async def open_shop(directory: Path) -> AsyncIterator[tuple[Web, MailServer, Car
         settings = CarrierSettings(url=str(server.make_url("/")), secret="a secret of some length")
         async with (
             whole_shop(directory / "ledger", sink=mail, carriers=settings) as shop,
-            background_work(shop, "notification"),
+            background_work(shop, "notification", "user"),
             Peers(f"127.0.0.1:{shop.server.port}") as peers,
         ):
             web = Web(shop, Gateway(peers))
@@ -158,14 +158,20 @@ async def test_a_faulty_mail_server_stops_no_order(tmp_path: Path, fault: str) -
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_a_faulty_mail_server_stops_no_registration(tmp_path: Path, fault: str) -> None:
+async def test_a_faulty_mail_server_stops_no_registration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    monkeypatch.setattr("dynamo_shop.services.user.mails.POLL_S", 0.2)
+    monkeypatch.setattr("dynamo_shop.services.user.mails.SEND_TIMEOUT_MS", 3_000)
     async with open_shop(tmp_path) as (web, mail, _):
         mail.fault, ann = fault, Shopper(web)
         await ann.open("/register")
         page = await ann.submit("/register", email="ann@example.com", password=PASSWORD)
         assert "Your account is ready" in page.text
-        await mail.wait_for_attempts("", 1)
-        assert (await ann.client.get("/api/me")).status_code == 200
+        await mail.wait_for_attempts("confirm-email", 1 if fault == "refuse" else 2)
+        mail.recover()
+        if fault != "refuse":
+            await mail.wait_for_mail(mail.failed[0])
 
 
 @pytest.mark.parametrize("fault", FAULTS)

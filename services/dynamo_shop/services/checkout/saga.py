@@ -404,7 +404,12 @@ class Saga:
         return self._record_outcome("waiting", remark, now_ms)
 
     def _on_failure(self, remark: str, now_ms: int) -> list[Effect]:
-        if self.log.entries[-1].step is SagaStep.MAIL and not self._has_entry(SagaStep.SHIP):
+        last = self.log.entries[-1]
+        if last.step is SagaStep.SHIP and last.attempts == 1 and not self._has_entry(SagaStep.MAIL):
+            # The confirmation does not wait for the carrier. Only once, so that failures add up.
+            self._replace_last(LogEntry(SagaStep.MAIL, "started", 1, now_ms))
+            return [Call(SagaStep.MAIL)]
+        if last.step is SagaStep.MAIL and not self._has_entry(SagaStep.SHIP):
             # Nor does the shipment, or a cancellation, wait for the mail server.
             self._replace_last(LogEntry(SagaStep.SHIP, "started", 1, now_ms))
             return self._record_outcome("waiting", f"mail: {remark}", now_ms)

@@ -116,6 +116,8 @@ class ShippingService(shipping_pb2_grpc.ShippingServiceServicer):
         except Conflict as conflict:
             new = create_shipment(from_value(conflict.item.value), id, lines, request.option)
         shipment = _to_proto(new)
+        if not request.option:  # staff may have taken over from a carrier that failed
+            return shipment
         with after_first_write():  # the caller's retry repeats the booking
             if carrier := self._find_awaited_carrier(new):
                 await carrier.book(shipment, request.address, deadline.left_ms())

@@ -88,6 +88,16 @@ def test_cancellation_stops_if_the_shipment_has_left() -> None:
     assert (machine.log.stage, machine.deadline()) == (Stage.CANCELLED, None)
 
 
+def test_a_failing_carrier_and_mail_server_are_both_tried_and_reported() -> None:
+    machine, failure = Saga(start_log(0)), Failed("no answer")
+    assert feed(machine, *[SUCCESS] * 8)[-1] is SagaStep.SHIP
+    assert feed(machine, failure, failure) == [SagaStep.MAIL]
+    assert set(feed(machine, *[TimePassed(), failure] * saga.STUCK_ATTEMPTS)) == {SagaStep.SHIP}
+    assert saga.is_stuck(machine.log, 1)
+    assert feed(machine, TimePassed(), *[SUCCESS] * 3)[-1] is SagaStep.MAIL
+    assert machine.log.stage is Stage.DONE
+
+
 def test_a_challenge_is_waited_for_and_answered() -> None:
     machine = Saga(start_log(0))
     assert feed(machine, *[SUCCESS] * 3, Challenged("who?"))[-1] is SagaStep.AUTHORIZE
