@@ -89,6 +89,8 @@ SLOWEST_PACKING_CHECK_MS = 900_000
 """Raising it saves writes while an order awaits staff, and delays it after a lost event."""
 STUCK_ATTEMPTS, STUCK_MS = 10, 24 * 3600 * 1000
 """An operator should look after this many failures (about a minute), or an order this late."""
+MAIL_AFTER_ATTEMPTS = 3
+"""Failures of SHIP after which the confirmation goes first. Raising it delays that email."""
 UNPACKED_MS = 7 * STUCK_MS
 """How late an order that only awaits the warehouse may be. Staff do not pack every day."""
 
@@ -405,13 +407,14 @@ class Saga:
 
     def _on_failure(self, remark: str, now_ms: int) -> list[Effect]:
         last = self.log.entries[-1]
-        if last.step is SagaStep.SHIP and last.attempts == 1 and not self._has_entry(SagaStep.MAIL):
-            # The confirmation does not wait for the carrier. Only once, so that failures add up.
-            self._replace_last(LogEntry(SagaStep.MAIL, "started", 1, now_ms))
+        is_delayed = last.step is SagaStep.SHIP and last.attempts == MAIL_AFTER_ATTEMPTS
+        if is_delayed and not self._has_entry(SagaStep.MAIL):
+            # The confirmation does not wait for the carrier. The count carries on for `is_stuck`.
+            self._replace_last(LogEntry(SagaStep.MAIL, "started", last.attempts, now_ms))
             return [Call(SagaStep.MAIL)]
         if last.step is SagaStep.MAIL and not self._has_entry(SagaStep.SHIP):
             # Nor does the shipment, or a cancellation, wait for the mail server.
-            self._replace_last(LogEntry(SagaStep.SHIP, "started", 1, now_ms))
+            self._replace_last(LogEntry(SagaStep.SHIP, "started", last.attempts, now_ms))
             return self._record_outcome("waiting", f"mail: {remark}", now_ms)
         return self._record_outcome("unknown", remark, now_ms)
 

@@ -91,6 +91,7 @@ def test_cancellation_stops_if_the_shipment_has_left() -> None:
 def test_a_failing_carrier_and_mail_server_are_both_tried_and_reported() -> None:
     machine, failure = Saga(start_log(0)), Failed("no answer")
     assert feed(machine, *[SUCCESS] * 8)[-1] is SagaStep.SHIP
+    feed(machine, *[failure, TimePassed()] * (saga.MAIL_AFTER_ATTEMPTS - 1))
     assert feed(machine, failure, failure) == [SagaStep.MAIL]
     assert set(feed(machine, *[TimePassed(), failure] * saga.STUCK_ATTEMPTS)) == {SagaStep.SHIP}
     assert saga.is_stuck(machine.log, 1)
