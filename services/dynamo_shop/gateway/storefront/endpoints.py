@@ -97,7 +97,8 @@ async def _serve(view: View, page: Page) -> Response:
     except ShopError as error:
         shown = report_error(error)
     if shown.reason == "UNAUTHENTICATED":
-        return view.redirect(f"/login?{urlencode({'next': view.here})}")
+        notice = page.defer(view) if page.defer else ""
+        return view.redirect(f"/login?{urlencode({'next': view.here})}", notice)
     if shown.fields.keys() & view.params.keys():  # a malformed id in the path
         shown = not_found()
     return _render_error(view, shown, is_identified=True)

@@ -26,6 +26,8 @@ class Page(NamedTuple):
     files: int = 0
     """How many files the form may upload, within the limit of its body."""
     body_bytes_max: int = BODY_BYTES_MAX
+    defer: Callable[[View], str] | None = None
+    """Keeps the request of a caller who must sign in first, and returns the notice for them."""
 
     @property
     def method(self) -> str:

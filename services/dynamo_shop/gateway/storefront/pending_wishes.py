@@ -1,6 +1,6 @@
 """Products that a visitor has saved before signing in, which a cookie holds until then."""
 
-from dynamo_shop.domain.ids import check_id, is_id
+from dynamo_shop.domain.ids import is_id
 from dynamo_shop.gateway.errors import HttpError
 from dynamo_shop.gateway.routes.wishlist import ADD_WISH
 from dynamo_shop.gateway.storefront.view import View
@@ -11,11 +11,14 @@ PENDING_WISHES_MAX = 20
 """Each costs a call at sign-in. Beyond this, the oldest is forgotten."""
 
 
-def remember_wish(view: View, product_id: str) -> None:
-    """Raises InvalidArgument."""
-    check_id("product_id", product_id)
+def remember_wish(view: View) -> str:
+    """Keep the page's product, and return the notice that says so."""
+    product_id = view.params["product_id"]
+    if not is_id(product_id):
+        return ""
     ids = [*(id for id in _list_pending(view) if id != product_id), product_id]
     view.visit.cookies.set(WISHES, "|".join(ids[-PENDING_WISHES_MAX:]))
+    return "wish_pending"
 
 
 async def save_pending_wishes(view: View) -> bool:

@@ -1,7 +1,6 @@
 """The wishlist, and its shared form."""
 
 from typing import Any
-from urllib.parse import urlencode
 
 from starlette.responses import Response
 
@@ -16,14 +15,6 @@ from dynamo_shop.gateway.storefront.view import View
 async def show_wishlist(view: View, share_url: str = "") -> Response:
     await save_pending_wishes(view)
     return await _render(view, await view.run(wishlist.GET_WISHLIST), True, share_url)
-
-
-async def add_wish(view: View) -> Response:
-    if not (view.visit.user_id or view.visit.login_failure):
-        remember_wish(view, view.params["product_id"])
-        return view.redirect(f"/login?{urlencode({'next': view.here})}", "wish_pending")
-    await view.run(wishlist.ADD_WISH, **view.params)
-    return view.redirect(view.here, "wished")
 
 
 async def show_shared(view: View) -> Response:
@@ -44,12 +35,13 @@ async def _render(view: View, wishes: Any, is_own: bool, share_url: str) -> Resp
     )
 
 
+_ADD = build_action(wishlist.ADD_WISH, "wished")
 _REMOVE = build_action(wishlist.REMOVE_WISH, "removed")
 _UNSHARE = build_action(wishlist.UNSHARE, "unshared")
 PAGES = (
     Page("GET /wishlist", "use_account", show_wishlist),
     Page("GET /wishlist/shared/{share_token}", "browse", show_shared),
-    Page("POST /product/{product_id}/wish", "browse", add_wish, show_product),
+    Page("POST /product/{product_id}/wish", "use_account", _ADD, show_product, defer=remember_wish),
     Page("POST /wishlist/{product_id}/remove", "use_account", _REMOVE, show_wishlist),
     Page("POST /wishlist/share", "use_account", share, show_wishlist),
     Page("POST /wishlist/unshare", "use_account", _UNSHARE, show_wishlist),
