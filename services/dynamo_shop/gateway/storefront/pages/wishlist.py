@@ -7,11 +7,13 @@ from starlette.responses import Response
 from dynamo_shop.gateway.routes import wishlist
 from dynamo_shop.gateway.storefront.page import Page, build_action
 from dynamo_shop.gateway.storefront.pages.product import show_product
+from dynamo_shop.gateway.storefront.pending_wishes import remember_wish, save_pending_wishes
 from dynamo_shop.gateway.storefront.tiles import build_exact_tiles, fetch_products
 from dynamo_shop.gateway.storefront.view import View
 
 
 async def show_wishlist(view: View, share_url: str = "") -> Response:
+    await save_pending_wishes(view)
     return await _render(view, await view.run(wishlist.GET_WISHLIST), True, share_url)
 
 
@@ -39,7 +41,7 @@ _UNSHARE = build_action(wishlist.UNSHARE, "unshared")
 PAGES = (
     Page("GET /wishlist", "use_account", show_wishlist),
     Page("GET /wishlist/shared/{share_token}", "browse", show_shared),
-    Page("POST /product/{product_id}/wish", "use_account", _ADD, show_product),
+    Page("POST /product/{product_id}/wish", "use_account", _ADD, show_product, defer=remember_wish),
     Page("POST /wishlist/{product_id}/remove", "use_account", _REMOVE, show_wishlist),
     Page("POST /wishlist/share", "use_account", share, show_wishlist),
     Page("POST /wishlist/unshare", "use_account", _UNSHARE, show_wishlist),
