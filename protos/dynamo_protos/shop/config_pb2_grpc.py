@@ -105,7 +105,7 @@ class ConfigServiceServicer:
 
     def PutShopProfile(self, request, context):
         """Replaces the profile. Pages and emails follow within 10 s. The first name turns the setting
-        demo.fulfilment off.
+        demo.fulfilment off, withdraws the sample products and ends the sample exchange rates.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

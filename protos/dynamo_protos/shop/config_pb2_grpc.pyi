@@ -42,7 +42,7 @@ class ConfigServiceStub:
     """The shop's name, logo, business details and legal pages. Empty until staff store them."""
     PutShopProfile: _grpc.UnaryUnaryMultiCallable[_config_pb2.ShopProfile, _config_pb2.ShopProfile]
     """Replaces the profile. Pages and emails follow within 10 s. The first name turns the setting
-    demo.fulfilment off.
+    demo.fulfilment off, withdraws the sample products and ends the sample exchange rates.
     """
     LoadCurrencySettings: _grpc.UnaryUnaryMultiCallable[_currency_pb2.GetCurrencySettingsRequest, _currency_pb2.CurrencySettings]
     """Storage for the currency service, which validates the settings and has no table of its own."""
@@ -61,7 +61,7 @@ class ConfigServiceAsyncStub(ConfigServiceStub):
     """The shop's name, logo, business details and legal pages. Empty until staff store them."""
     PutShopProfile: _aio.UnaryUnaryMultiCallable[_config_pb2.ShopProfile, _config_pb2.ShopProfile]  # type: ignore[assignment]
     """Replaces the profile. Pages and emails follow within 10 s. The first name turns the setting
-    demo.fulfilment off.
+    demo.fulfilment off, withdraws the sample products and ends the sample exchange rates.
     """
     LoadCurrencySettings: _aio.UnaryUnaryMultiCallable[_currency_pb2.GetCurrencySettingsRequest, _currency_pb2.CurrencySettings]  # type: ignore[assignment]
     """Storage for the currency service, which validates the settings and has no table of its own."""
@@ -107,7 +107,7 @@ class ConfigServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_config_pb2.ShopProfile, _abc.Awaitable[_config_pb2.ShopProfile]]:
         """Replaces the profile. Pages and emails follow within 10 s. The first name turns the setting
-        demo.fulfilment off.
+        demo.fulfilment off, withdraws the sample products and ends the sample exchange rates.
         """
 
     @_abc_1.abstractmethod

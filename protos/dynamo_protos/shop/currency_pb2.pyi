@@ -47,9 +47,9 @@ class ListCurrenciesResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     shop_currency_code: _builtins.str
     uses_sample_rates: _builtins.bool
-    """The merchant has not chosen yet, so the bundled sample rates apply."""
+    """The bundled sample rates apply: the shop has no chosen currency and no name, and Stripe is off."""
     version: _builtins.int
-    """Of the settings."""
+    """Of the settings; 0 until the merchant chooses."""
     @_builtins.property
     def currency_codes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What customers can pay in now. Sorted, as are the other lists."""
@@ -142,7 +142,7 @@ class CurrencySettings(_message.Message):
     MAX_RATE_AGE_DAYS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     shop_currency_code: _builtins.str
-    """Empty until the merchant chooses."""
+    """Until the merchant chooses, it is empty while the sample rates apply, and otherwise USD."""
     max_rate_age_days: _builtins.int
     """A rate is stale once its date is more than this many days ago. 1 to 366; 0 means 7."""
     version: _builtins.int

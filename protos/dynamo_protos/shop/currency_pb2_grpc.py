@@ -94,7 +94,7 @@ class CurrencyServiceServicer:
 
     def ImportEcbRates(self, request, context):
         """Takes the newest rates from a file of the European Central Bank. Rates with a later date stay.
-        FAILED_PRECONDITION with reason NO_SHOP_CURRENCY before the first PutCurrencySettings.
+        FAILED_PRECONDITION with reason NO_SHOP_CURRENCY while the sample rates apply.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

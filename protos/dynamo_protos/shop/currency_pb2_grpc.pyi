@@ -42,7 +42,7 @@ class CurrencyServiceStub:
     """Replaces the settings. Every process uses them within ten seconds."""
     ImportEcbRates: _grpc.UnaryUnaryMultiCallable[_currency_pb2.ImportEcbRatesRequest, _currency_pb2.CurrencySettings]
     """Takes the newest rates from a file of the European Central Bank. Rates with a later date stay.
-    FAILED_PRECONDITION with reason NO_SHOP_CURRENCY before the first PutCurrencySettings.
+    FAILED_PRECONDITION with reason NO_SHOP_CURRENCY while the sample rates apply.
     """
 
 @_typing.type_check_only
@@ -58,7 +58,7 @@ class CurrencyServiceAsyncStub(CurrencyServiceStub):
     """Replaces the settings. Every process uses them within ten seconds."""
     ImportEcbRates: _aio.UnaryUnaryMultiCallable[_currency_pb2.ImportEcbRatesRequest, _currency_pb2.CurrencySettings]  # type: ignore[assignment]
     """Takes the newest rates from a file of the European Central Bank. Rates with a later date stay.
-    FAILED_PRECONDITION with reason NO_SHOP_CURRENCY before the first PutCurrencySettings.
+    FAILED_PRECONDITION with reason NO_SHOP_CURRENCY while the sample rates apply.
     """
 
 class CurrencyServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -101,7 +101,7 @@ class CurrencyServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_currency_pb2.CurrencySettings, _abc.Awaitable[_currency_pb2.CurrencySettings]]:
         """Takes the newest rates from a file of the European Central Bank. Rates with a later date stay.
-        FAILED_PRECONDITION with reason NO_SHOP_CURRENCY before the first PutCurrencySettings.
+        FAILED_PRECONDITION with reason NO_SHOP_CURRENCY while the sample rates apply.
         """
 
 def add_CurrencyServiceServicer_to_server(servicer: CurrencyServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,4 +1,4 @@
-"""The bundled exchange rates. They are years old, and apply only until the merchant chooses."""
+"""The bundled exchange rates. They are years old, and apply only to a demo; see demo.py."""
 
 import json
 from collections.abc import Mapping
@@ -7,7 +7,9 @@ from functools import cache
 from importlib.resources import files
 
 SAMPLE_CURRENCY = "USD"
-"""The shop's currency until then."""
+"""The shop's currency until the merchant chooses one."""
+RATE_AGE_DAYS_DEFAULT = 7
+"""How long the merchant's rates apply. It outlasts the ECB's longest pause, five days at Easter."""
 
 
 @cache

@@ -84,9 +84,9 @@ class Journey:
         staff.open("/staff/shipping", "Cost in EUR")
         staff.press("Set flat rate", "€6.00", cost="6")
         self.look("shipping")
-        staff.open("/staff/setup", "9 sample products")
+        staff.open("/staff/setup", "Staff access")
+        assert "sample product" not in staff.text
         self.look("checklist")
-        staff.press("Remove sample products", "Staff access")
 
     def buy(self) -> str:
         """Return the order's number."""

@@ -206,7 +206,12 @@ def pay_with_stripe(shop: ShopProcess, browser: Chrome, stripe: StandIn, shots: 
         ann.expect(text)
 
     browser.set_window_size(1280, 1100)
-    ann.open("/product/6E92ZMYYFZ", "Mug")
+    password = Path(shop.facts["staff_password_file"]).read_text().strip()
+    ann.open("/staff/products/new", "Sign in")  # a shop with Stripe has no sample products
+    ann.press("Sign in", "Price in USD", email=shop.facts["staff_email"], password=password)
+    ann.press("Add product", "View in the shop", name="Mug", price="8.99", stock="5")
+    browser.delete_all_cookies()
+    ann.press("View in the shop", "Add to cart")
     ann.press("Add to cart", "$8.99")
     ann.press("Check out", "Your cart is saved")
     ann.press("Continue as a guest", "Where should we send it?", email=CUSTOMER["email"])
@@ -242,7 +247,6 @@ def pay_with_stripe(shop: ShopProcess, browser: Chrome, stripe: StandIn, shots: 
     ann.expect("Refunded $2.00")
     browser.delete_all_cookies()
     browser.set_window_size(1280, 900)
-    password = Path(shop.facts["staff_password_file"]).read_text().strip()
     ann.open("/staff/stuck", "Sign in")
     ann.press("Sign in", "Failed refunds", email=shop.facts["staff_email"], password=password)
     browser.save_screenshot(shots / "staff.png")

@@ -4,17 +4,20 @@ One strong item holds the text of every setting that differs from its default, a
 currency settings, and a third the shop's profile.
 """
 
+import asyncio
 from typing import TypeVar
 
 from dynamo_client import Conflict, DynamoError, StrongItem
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, GetCurrencySettingsRequest
+from dynamo_shop.domain.demo import apply_default_currency, is_demo
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.domain.profile import check_profile
 from dynamo_shop.domain.settings import DEMO_FULFILMENT, SETTINGS, find_setting, format_value
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.service import Service, ServiceHost
 from dynamo_shop.services.config.restores import CONFIG, RestoreDetector
+from dynamo_shop.services.config.samples import TIMEOUT_MS, withdraw_samples
 from dynamo_shop.store.messages import decode_message, encode_message
 from dynamo_shop.util.cache import Cache
 from dynamo_shop.util.concurrency import await_both
@@ -34,6 +37,18 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
         self._restores = RestoreDetector(host.tables, host.wall_ms)
         self._table = host.tables.strong(CONFIG.name)
         self._both = Cache[None, dict[str, StrongItem | DynamoError]](1, SHARED_READ_S)
+        self._peers = host.peers
+        self._profile_changed = asyncio.Event()
+
+    async def work(self) -> None:
+        """Withdraw the sample products once the shop is no demo: at the start, or when named."""
+        while True:
+            self._profile_changed.clear()
+            if not self._peers.missing("catalog"):
+                profile = await self._load(_PROFILE_KEY, config_pb2.ShopProfile, TIMEOUT_MS)
+                if not is_demo(profile):
+                    await withdraw_samples(self._peers)
+            await self._profile_changed.wait()
 
     @read_rpc
     async def GetConfig(
@@ -67,9 +82,14 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
     async def LoadCurrencySettings(
         self, request: GetCurrencySettingsRequest, timeout_ms: float
     ) -> CurrencySettings:
-        if request.allow_cached:
-            return _decode(CurrencySettings, (await self._read_both(timeout_ms))[_CURRENCIES_KEY])
-        return await self._load(_CURRENCIES_KEY, CurrencySettings, timeout_ms)
+        if not request.allow_cached:
+            self._both.clear()
+        items = await self._read_both(timeout_ms)
+        settings = _decode(CurrencySettings, items[_CURRENCIES_KEY])
+        if settings.shop_currency_code:
+            return settings
+        profile = _decode(config_pb2.ShopProfile, items[_PROFILE_KEY])
+        return apply_default_currency(settings, profile)
 
     @write_rpc
     async def StoreCurrencySettings(
@@ -95,7 +115,10 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
         if request.name and not stored.name and is_current:  # first, so that no crash skips it
             end_demo = config_pb2.SetSettingRequest(name=DEMO_FULFILMENT.name, value="false")
             await self._set(end_demo, deadline)
-        return await self._store(_PROFILE_KEY, request, deadline.left_ms())
+        try:
+            return await self._store(_PROFILE_KEY, request, deadline.left_ms())
+        finally:
+            self._profile_changed.set()  # a write that failed may have been applied
 
     async def _set(
         self, request: config_pb2.SetSettingRequest, deadline: Deadline
@@ -183,4 +206,6 @@ SERVICE = Service(
     make=ConfigService,
     register=config_pb2_grpc.add_ConfigServiceServicer_to_server,
     tables=(CONFIG,),
+    uses=("catalog",),
+    work=ConfigService.work,
 )

@@ -1,6 +1,6 @@
 """The merchant's currencies and rates, and conversion in `Decimal`, rounded once at the end.
 
-Invariant: once the merchant has chosen, nobody pays at a sample rate or at a stale one.
+Invariant: nobody pays at a stale rate, or outside a demo at a sample rate (domain/demo.py).
 """
 
 import re
@@ -13,10 +13,13 @@ from typing import NamedTuple
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, ExchangeRate, ListCurrenciesResponse
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
 from dynamo_shop.domain.money import DECIMALS, Money
-from dynamo_shop.domain.sample_rates import SAMPLE_CURRENCY, load_sample_rates
+from dynamo_shop.domain.sample_rates import (
+    RATE_AGE_DAYS_DEFAULT,
+    SAMPLE_CURRENCY,
+    load_sample_rates,
+)
 
-RATE_AGE_DAYS_DEFAULT, RATE_AGE_DAYS_MAX = 7, 366
-"""The default outlasts the ECB's longest pause, five days at Easter."""
+RATE_AGE_DAYS_MAX = 366
 
 _RATE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,18})?")
 

@@ -6,7 +6,9 @@ The config service stores the settings, so this one runs without access to the s
 from datetime import UTC, date, datetime
 
 from dynamo_protos.shop import common_pb2, config_pb2_grpc, currency_pb2, currency_pb2_grpc
+from dynamo_protos.shop.config_pb2 import ShopProfile
 from dynamo_protos.shop.currency_pb2 import CurrencySettings, GetCurrencySettingsRequest
+from dynamo_shop.domain.demo import apply_default_currency
 from dynamo_shop.domain.money import as_message, from_message
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.peers import call_peer, ignore_reasons
@@ -82,9 +84,11 @@ class CurrencyService(currency_pb2_grpc.CurrencyServiceServicer):
     async def _load_exchange(self, timeout_ms: float) -> Exchange:
         """Without a config service that stores settings, the merchant cannot have chosen."""
         has_chosen = self._exchange.last is not None and not self._exchange.last.is_sample
+        settings = CurrencySettings()
         with ignore_reasons(*(() if has_chosen else ("PEER_MISSING", "UNIMPLEMENTED"))):
-            return parse_settings(await self._load(timeout_ms, allow_cached=True))
-        return parse_settings(CurrencySettings())
+            settings = await self._load(timeout_ms, allow_cached=True)
+        # The config service knows the shop's name, but only this process may know of Stripe.
+        return parse_settings(apply_default_currency(settings, ShopProfile()))
 
 
 SERVICE = Service(

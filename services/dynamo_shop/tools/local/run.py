@@ -25,7 +25,7 @@ from dynamo_shop.tools.local.cluster import prepare_cluster
 from dynamo_shop.tools.local.plan import HOST, ShopLayout
 from dynamo_shop.tools.local.provider_choice import check_provider
 from dynamo_shop.tools.local.reporter import ShopReporter
-from dynamo_shop.tools.local.seed_data import seed_products
+from dynamo_shop.tools.local.seed_data import seed_demo
 from dynamo_shop.tools.local.staff import STAFF_EMAIL, load_or_create_password, seed_staff
 from dynamo_shop.tools.local.store import StoreProgram
 
@@ -88,7 +88,7 @@ async def _run(options: UpOptions, reporter: ShopReporter) -> int:
         file = layout.staff_password
         new_password = "" if file.exists() else load_or_create_password(file)
         async with Peers(layout.shop) as peers:
-            await seed_products(peers, options.stock)
+            await seed_demo(peers, options.stock)
             has_staff = await seed_staff(peers, file)
         if options.ready_file is not None:
             write_atomically(options.ready_file, json.dumps(_describe(layout), indent=2) + "\n")

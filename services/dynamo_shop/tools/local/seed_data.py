@@ -12,9 +12,12 @@ from dynamo_protos.shop import (
     catalog_pb2,
     catalog_pb2_grpc,
     common_pb2,
+    config_pb2,
+    config_pb2_grpc,
     inventory_pb2,
     inventory_pb2_grpc,
 )
+from dynamo_shop.domain.demo import is_demo
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.products.samples import read_sample_products
 from dynamo_shop.runtime.peers import Peers, call_with_retries
@@ -22,6 +25,14 @@ from dynamo_shop.util.deadline import Deadline
 
 DEFAULT_STOCK = 1_000_000
 TIMEOUT_MS = 60_000
+
+
+async def seed_demo(peers: Peers, stock: int | None) -> None:
+    """Like `seed_products`, but leave a shop alone that has a name or uses Stripe."""
+    config = peers.stub("config", config_pb2_grpc.ConfigServiceStub)
+    request = config_pb2.GetShopProfileRequest()
+    if is_demo(await call_with_retries(config.GetShopProfile, request, Deadline(TIMEOUT_MS))):
+        await seed_products(peers, stock)
 
 
 async def seed_products(peers: Peers, stock: int | None) -> None:

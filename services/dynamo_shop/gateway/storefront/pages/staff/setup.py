@@ -5,7 +5,7 @@ import asyncio
 from starlette.responses import Response
 
 from dynamo_shop.domain.json_messages import to_json
-from dynamo_shop.domain.products.samples import read_sample_products
+from dynamo_shop.domain.products.samples import read_sample_products, select_samples
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.user import FIND_USER, SET_ROLES
 from dynamo_shop.gateway.storefront.page import declare_staff_page
@@ -52,10 +52,9 @@ async def set_staff_role(view: View) -> Response:
 
 
 async def _list_samples(view: View) -> list[str]:
-    """Return the ids of those still on sale. One that staff have renamed is theirs."""
-    names = {each["id"]: each["name"] for each in read_sample_products()}
-    products = await fetch_products(view, list(names))
-    return [each.product_id for each in products if each.name == names[each.product_id]]
+    """Return the ids of those still on sale."""
+    ids = [each["id"] for each in read_sample_products()]
+    return select_samples(await fetch_products(view, ids))
 
 
 PAGES = (
