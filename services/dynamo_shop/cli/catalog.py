@@ -100,6 +100,13 @@ def import_products(
     compare: Annotated[
         bool, typer.Option("--compare", help="A dry run that also asks the shop, and warns.")
     ] = False,
+    ignore_column: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="TITLE",
+            help="Import rows although the shop cannot apply this column. May be repeated.",
+        ),
+    ] = None,
 ) -> None:
     """Import products from a merchant's file or from invoice lines.
 
@@ -127,6 +134,7 @@ def import_products(
         progress=Progress(partial(typer.echo, err=True)),
         skips_invalid=skip_invalid,
         totals="keep" if keep_totals else "skip" if skip_totals else "refuse",
+        ignored_columns=ignore_column or (),
     )
     needs_defaults = not (currency and timezone) and (compare or not dry_run)
     if needs_defaults and file.is_file() and file.stat().st_size > REREAD_BYTES:

@@ -3,11 +3,11 @@
 A product has a flat list of categories: `Clothing > Hoodies` puts it into both. A *condition* of a
 promotion, tax rate or search is one category or such a path, which requires all of its levels.
 
-The flat list of `Men > Watches, Women > Sale` would also meet `Men > Sale`. Where paths keep two
-categories apart like this, the list therefore ends with the paths themselves, such as
-`(path) Men > Watches`. They are part of the list so that every release stores, merges and passes
-them on with it. The prefix tells them from categories whose own names contain `>`, which keep
-nothing apart.
+The flat list of `Men > Watches, Women > Sale` would also meet `Men > Sale`. The list therefore
+ends with the paths themselves, such as `(path) Men > Watches`. It has even a single path, because a
+later edit may add another. Paths are part of the list so that every release stores, merges and
+passes them on with it. The prefix tells them from categories whose own names contain `>`, which
+keep nothing apart.
 """
 
 import re
@@ -18,7 +18,7 @@ from itertools import combinations
 from dynamo_shop.domain.products.listings import NOT_FOR_SALE
 
 CATEGORIES_MAX = 32
-"""Per product, with its paths."""
+"""Per product. It may have as many paths besides."""
 
 _PATH = "(path) "
 _NAME = re.compile(r"(?:\\[\\,>|;]|[^,>|;])+")
@@ -37,18 +37,20 @@ def is_for_sale(categories: Iterable[str]) -> bool:
 def split_categories(text: str) -> list[str]:
     """Split `Home > Kitchen, Gifts`, and drop repeats. A backslash escapes a separator.
 
-    The result ends with the paths if they keep categories apart, and there is room for them.
+    The result ends with the paths.
     """
     names = _split(_NAME, text)
     paths = (
         _split(_NAME, each) for each in _CONDITION.findall(unicodedata.normalize("NFKC", text))
     )
     entries = [_PATH + " > ".join(each) for each in paths if len(each) > 1]
-    with_paths = _drop_repeats([*names, *entries])
-    is_needed = len(with_paths) > len(names) + 1 and list_separate_pairs(
-        {*map(fold_category, with_paths)}
-    )
-    return with_paths if is_needed and len(with_paths) <= CATEGORIES_MAX else names
+    return _drop_repeats([*names, *entries])
+
+
+def count_categories(categories: Sequence[str]) -> int:
+    """Return what CATEGORIES_MAX limits: the number of names, or of paths if there are more."""
+    names = len(drop_paths(categories))
+    return max(names, len(categories) - names)
 
 
 def drop_paths(categories: Sequence[str]) -> list[str]:

@@ -11,7 +11,12 @@ from typing import Any
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.json_messages import format_amount, to_json
 from dynamo_shop.domain.money import Money, as_message
-from dynamo_shop.domain.products.categories import format_categories, split_categories
+from dynamo_shop.domain.products.categories import (
+    CATEGORIES_MAX,
+    count_categories,
+    format_categories,
+    split_categories,
+)
 from dynamo_shop.gateway.errors import invalid
 from dynamo_shop.gateway.storefront.editing import Values, parse_fields, require_money
 from dynamo_shop.gateway.storefront.forms import Form
@@ -58,7 +63,7 @@ def parse_changes(
     """
     parsers: dict[str, Any] = {
         "name": partial(_parse_name, form),
-        "categories": lambda name: _limit(name, split_categories(form[name])),
+        "categories": partial(_parse_categories, form),
         "attributes": partial(_parse_attributes, form, base),
         "weight_grams": partial(_parse_count, form),
         "stock": partial(_parse_count, form),
@@ -162,6 +167,13 @@ def _parse_media(form: Form, base: Product, name: str) -> list[dict[str, Any]]:
         known.get(id, {"media_id": id, "role": "image", "alt_text": ""})
         for id in form[name].split()
     ]
+
+
+def _parse_categories(form: Form, name: str) -> list[str]:
+    categories = split_categories(form[name])
+    if count_categories(categories) > CATEGORIES_MAX:
+        raise invalid({name: f"enter at most {CATEGORIES_MAX}"})
+    return categories
 
 
 def _limit(name: str, entries: list[str]) -> list[str]:

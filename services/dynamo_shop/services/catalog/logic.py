@@ -13,7 +13,7 @@ from dynamo_shop.domain.errors import (
 )
 from dynamo_shop.domain.ids import check_id
 from dynamo_shop.domain.money import NANOS, Money
-from dynamo_shop.domain.products.categories import CATEGORIES_MAX
+from dynamo_shop.domain.products.categories import CATEGORIES_MAX, count_categories
 from dynamo_shop.domain.products.listings import check_market
 
 PRODUCT_BYTES_MAX = 64 * 1024
@@ -103,10 +103,9 @@ def check_product(product: Product) -> None:
         raise InvalidArgument("product.regular_price", message)
     if regular.nanos < 0:
         raise InvalidArgument("product.regular_price", "a price must not be negative")
-    if len(product.categories) > CATEGORIES_MAX:
-        raise LimitExceeded(
-            f"{len(product.categories)} categories exceed the limit of {CATEGORIES_MAX}"
-        )
+    categories = count_categories(product.categories)
+    if categories > CATEGORIES_MAX:
+        raise LimitExceeded(f"{categories} categories exceed the limit of {CATEGORIES_MAX}")
     _check_details(product)
     size = len(MSGPACK.encode(as_value(product) + details_as_value(product)))
     if size > PRODUCT_BYTES_MAX:

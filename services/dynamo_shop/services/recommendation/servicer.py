@@ -24,7 +24,7 @@ from dynamo_protos.shop.recommendation_pb2 import ModelVersions, Recommendations
 from dynamo_shop.domain.errors import Indeterminate, InvalidArgument, LimitExceeded, PeerFailed
 from dynamo_shop.domain.experiments import METHOD_EXPERIMENT, METHODS
 from dynamo_shop.domain.ids import check_id
-from dynamo_shop.domain.products.categories import fold_category, is_for_sale
+from dynamo_shop.domain.products.categories import drop_paths, fold_category, is_for_sale
 from dynamo_shop.domain.products.groups import drop_variants
 from dynamo_shop.domain.products.offers import is_offer
 from dynamo_shop.domain.settings import Feature
@@ -248,7 +248,9 @@ class RecommendationService(recommendation_pb2_grpc.RecommendationServiceService
         request = catalog_pb2.ListFeaturedRequest(ignore_schedules=True)
         response = await call_peer(self._catalog.ListFeatured, request, deadline.left_ms())
         featured = {each.product_id: each for each in response.products}
-        categories = {id: [*map(fold_category, each.categories)] for id, each in featured.items()}
+        categories = {
+            id: [*map(fold_category, drop_paths(each.categories))] for id, each in featured.items()
+        }
         return [featured[id] for id in rank_by_category(categories, inputs)]
 
 

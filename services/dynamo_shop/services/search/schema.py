@@ -118,7 +118,9 @@ def build_document(
         "separate_categories": map(
             ">".join, list_separate_pairs({*map(fold_category, product.categories)})
         ),
-        "category_spellings": [each for each in product.categories if each != fold_category(each)],
+        "category_spellings": [
+            each for each in drop_paths(product.categories) if each != fold_category(each)
+        ],
         "brands": [product.brand],
         "attributes": [f"{name}:{value}" for name, value in product.attributes.items()],
         "currency": [product.price.currency_code],

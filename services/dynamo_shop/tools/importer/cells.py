@@ -133,7 +133,8 @@ def parse_categories(text: str) -> list[str]:
 @_cache_short
 def escape_category_path(text: str) -> str:
     """Convert a cell in which only `>` separates categories, for `parse_categories`."""
-    return join_categories(_decode_entities(text).replace("\\,", ",").split(">"))
+    levels = _decode_entities(text).replace("\\,", ",").split(">")
+    return " > ".join(join_categories([level]) for level in levels)
 
 
 def _decode_entities(text: str) -> str:

@@ -8,7 +8,7 @@ from dynamo.toolkit.inputs.tables import fold_name
 from dynamo_shop.tools.importer.cells import escape_category_path
 from dynamo_shop.tools.importer.counts import COUNTS
 from dynamo_shop.tools.importer.guards import strip_guard
-from dynamo_shop.tools.importer.ignored import classify_ignored
+from dynamo_shop.tools.importer.ignored import IgnoredColumn, classify_ignored, flag_unitless_weight
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.rows import BadRow, Row
 from dynamo_shop.tools.importer.shelves import EXPORTED_STOCK
@@ -195,11 +195,11 @@ class Columns:
         for field in found.keys() & _MEASURES:
             del found[field][1:]
         self.units = {field: found[field][0].unit for field in found.keys() & _MEASURES}
+        weights: list[_Column] = []
         if "weight" in found and not self.units["weight"] and "weight unit" not in found:
             self.units["weight"] = options.weight_unit
             if not options.weight_unit and self.platform in ("magento", "prestashop"):
-                del found["weight"]
-                self.notes.append("weights are left out: the file has no unit; pass --weight-unit")
+                weights = found.pop("weight")
         declined = found.pop("price per unit", []) + found.pop("other prices", [])
         self.titles = {field: titles[each[0].place] for field, each in found.items()}
         self._indexes = [(field, each.place) for field in found for each in found[field]]
@@ -210,10 +210,20 @@ class Columns:
             self.notes.insert(0, f"ignoring the columns {', '.join(ignored)}")
         used |= {each.place for each in declined}
         used -= {each.place for each in found.get("tax rule", ())}
-        self._ignored = [
-            column
-            for at, title in enumerate(titles)
-            if at not in used and (column := classify_ignored(at, title, self.platform))
+        waived = {*map(fold_name, options.ignored_columns)}
+        if applied := [titles[at] for at in sorted(used) if fold_name(titles[at]) in waived]:
+            problem = f"--ignore-column names {applied[0]!r}, which the import supports"
+            raise ValueError(f"{problem}; remove that column from the file instead")
+        ignored_columns = [
+            *(flag_unitless_weight(each.place, titles[each.place]) for each in weights),
+            *(
+                classify_ignored(at, title, self.platform)
+                for at, title in enumerate(titles)
+                if at not in used and at not in (each.place for each in weights)
+            ),
+        ]
+        self._ignored: list[IgnoredColumn] = [
+            each for each in ignored_columns if each and fold_name(each.title) not in waived
         ]
         self._paths = self._find_category_paths(found, names)
         if "price" not in found and found.keys() <= {"sku", "id"}:
@@ -303,14 +313,23 @@ class Columns:
                 fields.setdefault(
                     field, escape_category_path(text) if index in self._paths else text
                 )
+        for each in self._ignored:
+            if each.refuses and (text := as_text(cells[each.place])[:100]) and each.matters(text):
+                fields[each.field] = text
         return fields
 
+    def check_supported(self, row: Row) -> None:
+        """Raise BadRow if the row, or its parent, has a cell that the shop cannot apply."""
+        for each in self._ignored:
+            if each.field in row.cells:
+                raise BadRow(each.title, each.describe_refusal(row.cells[each.field]))
+
     def list_warnings(self, cells: Sequence[Any]) -> list[str]:
-        """Return one for each of the row's ignored cells that affects money or sales."""
+        """Return one for each of the row's ignored cells that a merchant may expect to apply."""
         return [
-            each.warning
+            f"warning: the column {each.title} is not applied: {each.effect}"
             for each in self._ignored
-            if not each.harmless.fullmatch(as_text(cells[each.place])[:100])
+            if not each.refuses and each.matters(as_text(cells[each.place])[:100])
         ]
 
 

@@ -21,8 +21,13 @@ from dynamo_shop.tools.importer.names import derive_unkeyed_id, name_variant
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.options import ReadOptions
 from dynamo_shop.tools.importer.platforms import woocommerce
-from dynamo_shop.tools.importer.price_notes import FREE_WARNING
-from dynamo_shop.tools.importer.prices import PriceParser, has_local_date
+from dynamo_shop.tools.importer.price_notes import (
+    FREE_WARNING,
+    check_chargeable,
+    list_rounding_notes,
+    name_amount,
+)
+from dynamo_shop.tools.importer.prices import PriceParser
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
 from dynamo_shop.tools.importer.spools import Spool, SpooledDict
 
@@ -79,7 +84,7 @@ class _ProductBuilder:
         contents, withdrawn = self._contents, Spool[Origin]()
         invalid, problems = SpooledDict[None](), SpooledDict[None]()
         for row in self._options.progress.track("products checked", self._rows.resolve()):
-            contents.has_local_dates |= has_local_date(row)
+            contents.has_local_dates |= self._prices.has_local_date(row)
             if row.parent_sku:
                 field = "kind" if self._columns.platform == "magento" else "type"
                 contents.non_products[cells.spell_id(row.parent_sku)] = (field,)
@@ -205,13 +210,19 @@ class _ProductBuilder:
         if "price" in columns.titles and (name or "price" in row.cells):
             prices = self._prices.parse(row)
             product.price.CopyFrom(as_message(prices.current))
+            sku = row.cells.get("sku", product.product_id)
             if not prices.current.nanos:
-                self._note(FREE_WARNING, row)
+                self._notes.add(FREE_WARNING, row.line, name_amount(sku, prices.current))
+            if not columns.is_export:  # the planner knows whether an export's price was edited
+                check_chargeable(prices)
+            for note, detail in list_rounding_notes(sku, prices):
+                self._notes.add(note, row.line, detail)
             if prices.regular:
                 product.regular_price.CopyFrom(as_message(prices.regular))
         if name and "price" in columns.titles:
             check_row_product(product)
         stock = row.parse("stock", cells.parse_stock, self._separator)
+        columns.check_supported(row)
         if row.stock_pool and stock:
             self._note("variants cannot share stock, so it is divided among them", row)
         if row.read_word("backorders") in ("1", "2", "true", "notify", "continue"):

@@ -1,5 +1,6 @@
 """The user's choices for reading a product file."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, tzinfo
 from typing import Literal
@@ -30,3 +31,5 @@ class ReadOptions:
     """Whether a row of the wrong length is a problem of its line, rather than of the file."""
     totals: Literal["refuse", "keep", "skip"] = "refuse"
     """What to do with rows that may hold totals or units."""
+    ignored_columns: Sequence[str] = ()
+    """The titles of unsupported columns whose cells are no reason to refuse a row."""

@@ -23,9 +23,14 @@ from dynamo_shop.tools.importer.merchant import SKU_CHARS, check_row_product
 from dynamo_shop.tools.importer.names import fold_words, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms.woocommerce import OVERRIDDEN
-from dynamo_shop.tools.importer.price_notes import FREE_WARNING, list_price_notes
+from dynamo_shop.tools.importer.price_notes import (
+    FREE_WARNING,
+    check_chargeable,
+    list_price_notes,
+    name_amount,
+)
 from dynamo_shop.tools.importer.priced_categories import PricedCategories
-from dynamo_shop.tools.importer.prices import PERIOD
+from dynamo_shop.tools.importer.prices import PERIOD, Prices
 from dynamo_shop.tools.importer.progress import Progress
 from dynamo_shop.tools.importer.records import ImportRecord, Known
 from dynamo_shop.tools.importer.rows import NO_VARIANTS, BadRow, Row
@@ -302,17 +307,20 @@ class Planner:
                 self._twins.add_renamed(len(self._plan.steps), update.product)
         if not known.sold or "price" in only:
             self._check_currency(update.product)
+            check_chargeable(Prices(from_message("price", update.product.price), update.changes))
         is_changed = not known.sold or bool({"name", "attributes", "group_id"} & {*only})
         self._check_distinct(update.product, row, is_changed)
         old = stored.product if stored else None
         for warning in await self._categories.list_warnings(old, update.product):
             self._plan.notes.add(warning, row.line)
         if stored:
-            for note in list_price_notes(stored, update):
-                self._plan.price_notes.add(note, row.line)
-            is_free = not (update.product.price.units or update.product.price.nanos)
-            if is_free and not known.sold and not product.HasField("price"):
-                self._plan.notes.add(FREE_WARNING, row.line)  # merchant.py notes a stated price
+            sku = origin.sku or id
+            price = from_message("price", update.product.price)
+            for note, detail in list_price_notes(sku, stored, update.product, update.changes):
+                self._plan.price_notes.add(note, row.line, detail)
+            # merchant.py notes a stated price.
+            if not price.nanos and not known.sold and not product.HasField("price"):
+                self._plan.notes.add(FREE_WARNING, row.line, name_amount(sku, price))
         if known.sold:
             self._track_description(row, known.sold, update.product)
         record = context.remember(product, update.product)
@@ -464,7 +472,7 @@ class Planner:
     def _check_currency(self, product: Product) -> None:
         known, code = self._currencies, product.price.currency_code
         if known is not None and code not in known:
-            remedy = f"use one of {', '.join(known)}"
+            remedy = f"use one of {', '.join(known)}, or add a rate under /staff/currencies"
             raise BadRow("price", f"the shop has no exchange rate for {code}; {remedy}")
 
     def _refuse(self, line: int, product: Product, error: BadRow) -> Step:

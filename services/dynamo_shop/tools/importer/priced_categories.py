@@ -9,7 +9,12 @@ from typing import NamedTuple
 
 from dynamo_protos.shop import pricing_pb2, pricing_pb2_grpc
 from dynamo_protos.shop.catalog_pb2 import Product
-from dynamo_shop.domain.products.categories import fold_category, meets_condition, split_categories
+from dynamo_shop.domain.products.categories import (
+    drop_paths,
+    fold_category,
+    meets_condition,
+    split_categories,
+)
 from dynamo_shop.runtime.peers import Peers, call_peer, ignore_reasons
 from dynamo_shop.tools.importer.batching import CALL_TIMEOUT_MS
 
@@ -90,7 +95,8 @@ class PricedCategories:
 
 
 def _list_parts(product: Product) -> list[frozenset[str]]:
-    return [_fold(split_categories(name)) for name in product.categories if "," in name]
+    names = drop_paths(product.categories)
+    return [_fold(split_categories(name)) for name in names if "," in name]
 
 
 def _fold(names: Iterable[str]) -> frozenset[str]:

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from typing import NamedTuple
 
-from dynamo.toolkit.inputs.dates import detect_day_first, parse_datetime
+from dynamo.toolkit.inputs.dates import detect_day_first, parse_zoned_datetime
 from dynamo.toolkit.inputs.numbers import parse_decimal
 from dynamo_protos.shop.catalog_pb2 import StoredProduct
 from dynamo_shop.domain.money import Money, from_message
@@ -19,7 +19,15 @@ from dynamo_shop.tools.importer.rows import BadRow, Row
 PERIOD = ("sale start", "sale end", "sale period")
 _SALE = SOURCES["sale"]
 _DATES = ("sale start", "sale end", "created", "updated")
-_OFFSET = re.compile(r":\d\d(\.\d+)?\s*(Z|UTC|[-+]\d\d(:?\d\d)?)$")
+_NAMED_OFFSET = re.compile(r"(?:GMT|UTC)\s*(?=[-+]\d)")
+"""dateutil reverses the sign of `GMT+2`, as POSIX does."""
+_EXPLAINED_OFFSET = re.compile(r"(:\d\d\s*[-+]\d\d:?\d\d) \(?[A-Za-z ]+\)?$")
+"""As in `14:43 +0100 (CET)`."""
+_ZONE_NAME = re.compile(
+    r"(?:\d:\d\d|\d ?[AaPp][Mm]).*?(?<![A-Za-z])"
+    r"(?!(?:[AP]M|UTC|GMT|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)\b)([A-Z]{2,5})\b"
+)
+"""Names such as CST and IST stand for several offsets."""
 
 
 class Prices(NamedTuple):
@@ -40,7 +48,7 @@ class Prices(NamedTuple):
 
     def find_sale(self) -> tuple[Money | None, datetime | None, datetime | None]:
         """Return the price, start and end of the running or next sale."""
-        steps = [(None, self.current), *((_to_datetime(ms), p) for ms, p in self.changes)]
+        steps = [(None, self.current), *((to_datetime(ms), p) for ms, p in self.changes)]
         at = next((at for at, (_, price) in enumerate(steps) if price < self.listed), len(steps))
         (start, sale), (end, _) = [*steps[at:], (None, None), (None, None)][:2]
         return sale, start, end
@@ -82,6 +90,16 @@ class PriceParser:
         if not row.cells.keys() & _SALE:
             return Prices(regular, regular=self._parse_compare_price(row, regular))
         return self._schedule(row, regular, None, *self._parse_period(row))
+
+    def has_local_date(self, row: Row) -> bool:
+        """Return whether the row's sale has a start or end without an offset, or an invalid one."""
+        texts = [row.cells[field] for field in ("sale start", "sale end") if field in row.cells]
+        if "sale period" in row.cells:
+            texts += row.cells["sale period"].split("/")
+        try:
+            return not all(self._parse_written_moment(text.strip()).tzinfo for text in texts)
+        except ValueError:
+            return True
 
     def list_changes(self, row: Row) -> tuple[tuple[int, Money], ...]:
         return self.parse(row).changes if row.cells.keys() & PERIOD else ()
@@ -218,9 +236,11 @@ class PriceParser:
                 field, lambda text: parse_decimal(text.rstrip("% "), self._separator)
             )
             off = regular.amount * (percent or 0) / 100
-        if off and not 0 < off < regular.amount:
+        if not off:
+            return None
+        if not 0 < off < regular.amount or not _reduce(regular, off).nanos:
             raise BadRow(field, f"{row.cells[field]!r} is negative or leaves no price")
-        return Money.of(regular.currency_code, regular.amount - off).rounded() if off else None
+        return _reduce(regular, off)
 
     def _parse_period(self, row: Row) -> tuple[datetime | None, datetime | None]:
         if period := row.parse("sale period", self._parse_interval):
@@ -239,20 +259,23 @@ class PriceParser:
     def _parse_moment(self, text: str, includes_day: bool) -> datetime | None:
         if text.startswith("0000-00-00"):
             return None
-        moment = parse_datetime(text, self._day_first)
-        if _OFFSET.search(text):
-            return moment.replace(tzinfo=UTC)
+        moment = self._parse_written_moment(text)
+        if moment.tzinfo:
+            return moment
         if includes_day and moment.time() == time() and moment.year < datetime.max.year:
             moment += timedelta(days=1)
         return moment.replace(tzinfo=self._options.timezone or self._options.shop_time_zone)
 
+    def _parse_written_moment(self, text: str) -> datetime:
+        """The result is naive unless the text has an offset or is a Unix time."""
+        text = _EXPLAINED_OFFSET.sub(r"\1", _NAMED_OFFSET.sub("", text))
+        if zone := _ZONE_NAME.search(text[:100]):
+            raise ValueError(f"the time zone {zone[1]} is ambiguous; write an offset, as in +01:00")
+        return parse_zoned_datetime(text, self._day_first)
 
-def has_local_date(row: Row) -> bool:
-    """Return whether the row's sale has a start or end without an offset."""
-    moments = [row.cells[field] for field in ("sale start", "sale end") if field in row.cells]
-    if "sale period" in row.cells:
-        moments += row.cells["sale period"].split("/")
-    return not all(_OFFSET.search(moment.strip()) for moment in moments)
+
+def _reduce(price: Money, off: Decimal) -> Money:
+    return Money.of(price.currency_code, price.amount - off).rounded()
 
 
 def _check_kept_sale(sale: Money, regular: Money) -> None:
@@ -261,6 +284,6 @@ def _check_kept_sale(sale: Money, regular: Money) -> None:
         raise BadRow("price", f"{problem}; add a `sale price` column to change or end the sale")
 
 
-def _to_datetime(at_ms: int) -> datetime:
+def to_datetime(at_ms: int) -> datetime:
     last = datetime.max.replace(tzinfo=UTC, microsecond=0)
     return datetime.fromtimestamp(min(at_ms / 1000, last.timestamp()), UTC)

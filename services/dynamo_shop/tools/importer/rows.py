@@ -11,6 +11,8 @@ T = TypeVar("T")
 PARENT_ROW = "parent row"
 """Stands beside field names for what a row's meaning depends on."""
 NO_VARIANTS = "a parent without variants"
+UNSUPPORTED = "unsupported "
+"""With a column's index, the field of a cell that the shop cannot apply; see ignored.py."""
 
 
 class BadRow(Exception):
@@ -108,6 +110,7 @@ class Row:
 
     def inherit(self, parent: Row, names: Iterable[str]) -> None:
         """Fill these empty cells and the pictures. A variant is sold only if its parent is."""
+        names = [*names, *(key for key in parent.cells if key.startswith(UNSUPPORTED))]
         self.cells = {key: parent.cells[key] for key in names if key in parent.cells} | self.cells
         self.pictures = [*self.pictures, *parent.pictures]
         self.has_parent, self.parent_sku = True, parent.cells.get("sku", "")

@@ -9,16 +9,16 @@ FLAGS = dict.fromkeys(("active", "enabled", "visible", "for sale"), True) | dict
     ("inactive", "disabled", "hidden", "archived", "discontinued", "deleted", "draft"), False
 )
 """Columns of yes and no, and the value that each has for a product on sale."""
-_ON_SALE = (
+ON_SALE = (
     *("active", "published", "publish", "enabled", "live", "online", "visible", "public"),
     *("available", "in stock", "on sale", "for sale", "aktiv", "1", "true", "yes", "y", "ja"),
 )
-_OFF_SALE = (
+OFF_SALE = (
     *("draft", "archived", "inactive", "disabled", "private", "staging", "pending", "hidden"),
     *("unpublished", "unlisted", "discontinued", "deleted", "removed", "trash", "offline"),
     *("not for sale", "inaktiv", "0", "false", "no", "n", "nein"),
 )
-_VISIBLE = ("catalog", "search", "both", "catalog, search", "2", "3", "4", *{*_ON_SALE} - {"1"})
+_VISIBLE = ("catalog", "search", "both", "catalog, search", "2", "3", "4", *{*ON_SALE} - {"1"})
 """On Magento, 1 means not visible."""
 _AVAILABLE = (
     *("instock", "available", "lowstock", "limitedavailability", "availablefororder"),
@@ -36,7 +36,7 @@ def apply_status(row: Row, hidden: Collection[str] = ("hidden",)) -> None:
     off = [name for name in FLAGS if name in row.cells and row.read_flag(name) is (not FLAGS[name])]
     if row.left_out:
         return
-    if status in _OFF_SALE:
+    if status in OFF_SALE:
         row.leave_out("unpublished", "status")
     elif row.read_flag("published") is False:
         row.leave_out("unpublished", "published")
@@ -44,7 +44,7 @@ def apply_status(row: Row, hidden: Collection[str] = ("hidden",)) -> None:
         row.leave_out("unpublished", off[0])
     elif visibility in hidden:
         row.leave_out("hidden", "visibility")
-    elif status and status not in _ON_SALE:
+    elif status and status not in ON_SALE:
         _refuse(row, "status", "active, draft or archived")
     elif visibility and visibility not in _VISIBLE:
         _refuse(row, "visibility", f"visible or {next(iter(hidden))}")

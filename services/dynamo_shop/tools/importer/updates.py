@@ -24,6 +24,7 @@ from dynamo_shop.tools.importer.exported import (
 from dynamo_shop.tools.importer.names import find_option, name_variant, strip_options
 from dynamo_shop.tools.importer.notes import LineNotes
 from dynamo_shop.tools.importer.platforms import magento, woocommerce
+from dynamo_shop.tools.importer.price_notes import describe_sale
 from dynamo_shop.tools.importer.prices import PERIOD, Prices, read_prices
 from dynamo_shop.tools.importer.records import ImportRecord
 from dynamo_shop.tools.importer.rows import PARENT_ROW, BadRow, Row
@@ -134,7 +135,7 @@ class RowContext:
             self._update_media(new, parsed)
         prices = read_prices(stored)
         if "price" not in unedited:
-            prices = self._choose_prices(prices)
+            prices = self._choose_prices(self._row.cells.get("sku", old.product_id), prices)
         new.price.CopyFrom(as_message(prices.current))
         new.ClearField("regular_price")
         if prices.regular:
@@ -196,12 +197,11 @@ class RowContext:
         if self._columns.platform or not text:
             return False
         if part == "categories":
-            from_magento = cells.parse_categories(magento.split_categories(text))
-            readings = (
-                from_magento,
-                drop_paths(from_magento),  # as releases up to 0.9.0 stored it
-                cells.parse_categories(cells.escape_category_path(text)),
-            )
+            texts = magento.split_categories(text), cells.escape_category_path(text)
+            readings = [*map(cells.parse_categories, texts)]
+            # Earlier releases stored no paths. A cell with the same names adds them.
+            own = drop_paths(cells.parse_categories(text))
+            readings += [names for names in map(drop_paths, readings) if names != own]
             return text in _MAGENTO_KINDS or [*old.categories] in readings
         return bool(cells.strip_markup(woocommerce.unescape(part, text)) == getattr(old, part))
 
@@ -295,7 +295,7 @@ class RowContext:
         filled = self._row.cells
         return [f"{name}={filled[name][:40]}" for name in SOURCES["sale"] if name in filled]
 
-    def _choose_prices(self, old: Prices) -> Prices:
+    def _choose_prices(self, sku: str, old: Prices) -> Prices:
         row, record, stated = self._row, self._record, set(self._columns.titles)
         for part in ("price", "sale"):
             if self._is_outranked(part, bool(row.cells.keys() & SOURCES[part])):
@@ -310,7 +310,8 @@ class RowContext:
             stated.discard("compare price")  # the row may only add an image
         new = self._contents.prices.update(row, old, stated, record.has_compare_price)
         if "price" in stated and not stated & {*SOURCES["sale"], "compare price"} and new.has_sale:
-            self._note("the sale stays; a `sale price` column with an empty cell ends it")
+            note = "the sale stays; a `sale price` column with an empty cell ends it"
+            self._notes.add(note, row.line, describe_sale(sku, new))
         starts_sale = sale and new.has_sale and not old.has_sale
         if starts_sale and not record.is_complete and not stated & {*PERIOD[1:]}:
             self._note(SALE_WARNING)

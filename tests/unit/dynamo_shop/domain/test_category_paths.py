@@ -16,6 +16,8 @@ from dynamo_shop.domain.products.categories import (
     meets_condition,
     split_categories,
 )
+from dynamo_shop.services.catalog.logic import check_product
+from dynamo_shop.services.catalog.messages import from_proto
 from dynamo_shop.services.hipstershop.translated import to_demo_product
 from dynamo_shop.tools.importer.cells import parse_categories
 from dynamo_shop.tools.importer.platforms import magento
@@ -65,6 +67,17 @@ def test_a_product_keeps_its_categories_through_an_editor(paths: list[list[str]]
     categories = split_categories(", ".join(map(" > ".join, paths)))
     assert split_categories(format_categories(categories)) == categories
     assert drop_paths(categories) == split_categories(", ".join(map(", ".join, paths)))
+
+
+@pytest.mark.parametrize(
+    "text", ["Men > Tops", ", ".join(f"Men > Line {number}" for number in range(29))]
+)
+def test_a_later_path_stays_apart_from_the_first(text: str) -> None:
+    reopened = format_categories(split_categories(text))
+    assert reopened == text
+    categories = split_categories(f"{reopened}, Women > Sale")
+    check_product(from_proto(product("shirt", "Shirt", categories=categories)))
+    assert not meets_condition({*map(fold_category, categories)}, "men > sale")
 
 
 def test_a_path_in_two_spellings_is_exported_once() -> None:

@@ -121,7 +121,10 @@ def test_woocommerce_export(tmp_path: Path) -> None:
         "3,variation,,Cap - Blue,1,,,,10,,,id:1,Color,Blue\n"
         "4,simple,pin,Pin,-1,1,,,2,,,,,\n",
     )
-    cap: dict[str, Any] = {"categories": ["wear", "hats", "sale"], "picture": "/a.jpg"}
+    cap: dict[str, Any] = {
+        "categories": ["wear", "hats", "sale", "(path) wear > hats"],
+        "picture": "/a.jpg",
+    }
     cap["group_id"] = "cap"
     assert contents.products == [
         (

@@ -8,6 +8,7 @@ from shop.imports import Merchant, running_merchant
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.tools.importer.files import read_product_file
+from dynamo_shop.tools.importer.options import ReadOptions
 
 VARIANT = "Handle,Title,Option1 Name,Option1 Value"
 SHOPIFY = f"{VARIANT},Variant SKU,Variant Price,Status\n"
@@ -155,7 +156,9 @@ async def test_a_scent_tells_variants_apart(merchant: Merchant) -> None:
 )
 async def test_a_comma_in_a_platforms_category(merchant: Merchant, titles: str, cells: str) -> None:
     await merchant.load(f"sku,name,price,{titles}", f"t,Tea,5,{cells}")
-    assert (await merchant.read())["t"].product.categories == ["food, beverages & tobacco", "tea"]
+    path = ["(path) food, beverages & tobacco > tea"] * (">" in cells)
+    expected = ["food, beverages & tobacco", "tea", *path]
+    assert (await merchant.read())["t"].product.categories == expected
 
 
 @pytest.mark.parametrize(
@@ -169,14 +172,61 @@ async def test_a_comma_in_a_platforms_category(merchant: Merchant, titles: str, 
         ("VAT rate", "", "0"),
         ("Price / International", "", "12.00"),
         ("Variant Requires Shipping", "true", "false"),
+        ("Tax rules ID", "1", "2"),
+        ("Minimum order", "1", "6"),
+        ("listing state", "active", "draft"),
+        ("Listing status", "Live", "coming soon"),
+        ("Unpublished", "no", "yes"),
+        ("Sold out", "0", "1"),
+        ("Visible in shop", "everywhere", "no"),
+        ("Lifecycle", "drafted by Ann", "Archived"),
     ],
 )
-def test_an_ignored_cell_about_money_gets_a_warning(
+def test_a_cell_that_cannot_be_applied_refuses_its_row(
     tmp_path: Path, title: str, harmless: str, costly: str
 ) -> None:
     (file := tmp_path / "in.csv").write_text(f"name,price,{title}\nA,1,{harmless}\nB,1,{costly}")
-    (warning,) = (note for note in read_product_file(file, None, None).notes if "warning" in note)
-    assert warning.startswith(f"line 3: warning: the column {title} ")
+    contents = read_product_file(file, None, None)
+    assert [problem.split(":")[0] for problem in contents.problems] == [f"line 3, {title}"]
+    assert [each.product.name for each in contents.products] == ["A"]
+    waived = read_product_file(file, None, None, ReadOptions(ignored_columns=[title.upper()]))
+    assert [each.product.name for each in waived.products] == ["A", "B"]
+
+
+@pytest.mark.parametrize("title", ["Purchase price", "Reorder quantity", "shipping_width"])
+def test_a_cell_that_customers_do_not_pay_for_gets_a_warning(tmp_path: Path, title: str) -> None:
+    (file := tmp_path / "in.csv").write_text(f"name,price,Publisher,{title}\nA,1,Puffin,3")
+    contents = read_product_file(file, None, None)
+    (warning,) = (note for note in contents.notes if "warning" in note)
+    assert warning.startswith(f"line 2: warning: the column {title} ")
+    assert not contents.problems
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sku,name,price,group id,size,listing state\na,Cap,5,cap,S,draft\nb,,5,cap,M,",
+        "Handle,Title,Variant Price,listing state\ncap,Cap,5,draft",
+        "Type,SKU,Name,Regular price,Parent,Tax class\n"
+        "variable,cap,Cap,,,zero-rate\nvariation,cap-s,Cap - S,5,cap,parent",
+        "product_online,sku,name,price,configurable_variations,tax_class_name\n"
+        "1,cap,Cap,,sku=cap-s,None\n1,cap-s,Cap S,5,,",
+    ],
+)
+async def test_variants_are_refused_with_their_product(merchant: Merchant, text: str) -> None:
+    assert (await merchant.load(text)).problems
+    assert not await merchant.read()
+
+
+async def test_a_draft_is_removed_whatever_its_other_cells_say(merchant: Merchant) -> None:
+    await merchant.load("sku,name,price", "a,A,5")
+    assert not (await merchant.load("sku,status,taxable", "a,draft,no")).problems
+    assert not await merchant.read()
+
+
+async def test_a_supported_column_cannot_be_ignored(merchant: Merchant) -> None:
+    with pytest.raises(InvalidArgument, match="--ignore-column"):
+        await merchant.load("sku,name,price,stock", "a,A,5,1", ignored_columns=["stock"])
 
 
 async def test_a_skipped_check_of_categories_is_reported(merchant: Merchant) -> None:

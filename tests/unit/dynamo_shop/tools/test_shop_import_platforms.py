@@ -89,7 +89,27 @@ FEED_SALE = "title,price,sale_price,sale_price_effective_date\nA,"
     ],
 )
 def test_sales(read: Any, text: str, prices: list[str]) -> None:
-    assert list_prices(read(text)) == prices
+    assert list_prices(read(text, ignored_columns=["Tax rules ID"])) == prices
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        "2030-06-20 02:43:00 PM +00:00",
+        "Thu, 20 Jun 2030 14:43:00 GMT",
+        "20300620T144300Z",
+        "2030-06-20 16:43 GMT+2",
+        "2030-06-20 09:43 UTC-05:00",
+        "Thu Jun 20 2030 16:43:00 GMT+0200 (Central European Summer Time)",
+        "2030-06-20 16:43:00 +0200 CEST",
+        "1908196980",
+        "20-JUN-2030 11:43 PM",
+    ],
+)
+def test_a_sale_time_is_shifted_once(read: Any, start: str) -> None:
+    contents = read(WOO_SALE + f'20,15,"{start}",', shop_time_zone=ZoneInfo("Asia/Tokyo"))
+    assert list_prices(contents) == ["20.00", "06-20 14:43 15.00"]
+    assert contents.has_local_dates == ("JUN" in start)
 
 
 def test_sale_dates_are_in_the_given_time_zone(read: Any) -> None:
@@ -101,6 +121,12 @@ def test_sale_dates_are_in_the_given_time_zone(read: Any) -> None:
     ("text", "column"),
     [
         (WOO_SALE + "20,15,soon,", "Date sale price starts"),
+        (WOO_SALE + "20,15,2030-07-01 14:43 CST,", "Date sale price starts"),
+        (WOO_SALE + "20,15,2030-07-01 2:43 PM CET+1,", "Date sale price starts"),
+        (WOO_SALE + "0.004,,,", "Regular price"),
+        (WOO_SALE + "0.014,,,", "Regular price"),
+        (WOO_SALE + "20,0.004,2030-07-01,", "Regular price"),
+        (PRESTASHOP_SALE + "0.01;1;;60;;", "Discount percent"),
         (WOO_SALE + "20,15,2030-09-01,2030-08-01", "Date sale price ends"),
         (WOO_SALE + ",15,,2030-08-01", "Regular price"),
         (MAGENTO_SALE + "14,9,6/1/30,7/1/30,", "special_price_from_date"),
@@ -202,15 +228,19 @@ def test_magento(read: Any) -> None:
     assert contents.withdrawn == ["T-X", "PART", "KIT"]
     tee = contents.products[0].product
     assert (tee.name, tee.group_id, tee.brand, tee.price.units) == ("Tee (S,M)", "T", "Acme", 20)
-    assert (tee.categories, tee.weight_grams) == (["men", "tops", "in/out"], 227)
+    assert (tee.categories, tee.weight_grams) == (
+        ["men", "tops", "in/out", "(path) men > tops"],
+        227,
+    )
     assert dict(tee.attributes) == {"color": "Red", "size": "S,M"}
     assert tee.picture == "https://x.test/media/t/e/tee.jpg"
 
 
 def test_weights_without_a_unit_are_not_guessed(read: Any) -> None:
-    contents = read(*MAGENTO)
+    assert "--weight-unit" in read(*MAGENTO).problems[0]
+    contents = read(*MAGENTO, ignored_columns=["weight"])
     assert "weight_grams" not in contents.fields
-    assert any("--weight-unit" in note for note in contents.notes)
+    assert not contents.problems
     assert "--weight-unit" in read("name,price,weight", "A,1,2").problems[0]
 
 

@@ -4,12 +4,12 @@ import re
 
 from dynamo_shop.tools.importer.columns import OPTIONS
 from dynamo_shop.tools.importer.names import find_option
-from dynamo_shop.tools.importer.rows import Row
+from dynamo_shop.tools.importer.rows import UNSUPPORTED, Row
 from dynamo_shop.tools.importer.statuses import FLAGS, apply_availability, apply_status
 
 _INHERITED = re.compile(
     r"name|description|categories|type|brand|published|status|featured|option \d+ name|"
-    + "|".join(FLAGS)
+    + "|".join([*FLAGS, rf"{UNSUPPORTED}\d+"])
 )
 
 
