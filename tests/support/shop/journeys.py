@@ -11,13 +11,17 @@ from dynamo_protos.shop import (
     cart_pb2,
     checkout_pb2,
     common_pb2,
+    config_pb2,
+    currency_pb2,
     fraud_pb2,
     order_pb2,
     pricing_pb2,
 )
 from dynamo_shop.domain.errors import PeerFailed
 from dynamo_shop.domain.orders import is_cancelled, is_shipped
+from dynamo_shop.domain.sample_rates import load_sample_rates
 from dynamo_shop.services.checkout.purchase import order_id_of
+from dynamo_shop.services.registry import SERVICES
 from shop.bank import Bank
 from shop.payment_stack import euros
 from shop.scenario import STOCK, ShopScenario, purchase
@@ -84,6 +88,18 @@ class JourneyScenario(ShopScenario):
         if not isinstance(answer, PeerFailed):
             self.promised_cancellations.add(id)
         return answer
+
+    async def name_shop(self) -> None:
+        """Start the config service. A named shop has no sample rates, and customers pay in EUR."""
+        self.shop.services["config"] = SERVICES["config"]
+        await self.close_for(1)
+        rate = currency_pb2.ExchangeRate(currency_code="USD", rate=str(load_sample_rates()["USD"]))
+        currencies = currency_pb2.CurrencySettings(
+            shop_currency_code="EUR", rates=[rate], max_rate_age_days=366
+        )
+        await self.ask("currency", "PutCurrencySettings", currencies)
+        profile = config_pb2.ShopProfile(name="Mugs", address="1 Quay")
+        await self.ask("config", "PutShopProfile", profile)
 
     async def close_for(self, seconds: float) -> None:
         """Let time pass with no process running, which is free to simulate."""

@@ -14,7 +14,7 @@ from shop.pages import Shopper, running_storefront
 from shop.payment_stack import euros
 from timing.virtual_loop import passing
 
-from dynamo_protos.shop import config_pb2, order_pb2, payment_pb2
+from dynamo_protos.shop import order_pb2, payment_pb2
 from dynamo_protos.shop.common_pb2 import Address, Line
 from dynamo_protos.shop.pricing_pb2 import TaxRate, TaxTable
 from dynamo_shop.domain.money import Money, as_message, from_message
@@ -23,7 +23,6 @@ from dynamo_shop.domain.spreadsheets import ORDER_COLUMNS, build_order_row
 from dynamo_shop.services.order.logic import as_value
 from dynamo_shop.services.pricing.basket import BasketItem, build_breakdown
 from dynamo_shop.services.pricing.tax import compute_tax, parse_tax_table
-from dynamo_shop.services.registry import SERVICES
 
 
 def build_order(general: bool = True, books: bool = True, mugs: int = 1) -> order_pb2.Order:
@@ -102,9 +101,7 @@ def test_refunds_in_any_steps_reverse_each_rate_exactly(steps: set[int]) -> None
 
 
 async def buy_invoiced(shop: JourneyScenario, *names: str) -> list[str]:
-    shop.shop.services["config"] = SERVICES["config"]
-    await shop.close_for(1)
-    await shop.ask("config", "PutShopProfile", config_pb2.ShopProfile(name="M", address="1 Quay"))
+    await shop.name_shop()
     ids = [(await shop.buy(name, shipping_option="standard")).order_id for name in names]
     await passing(2)
     for id in ids:

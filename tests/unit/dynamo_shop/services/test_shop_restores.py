@@ -16,7 +16,6 @@ from dynamo_shop.runtime.flags import refresh_config
 from dynamo_shop.runtime.transport.rpcs import find_rpc
 from dynamo_shop.services.config.restores import RestoreDetector
 from dynamo_shop.services.order.refund_requests import derive_request_id
-from dynamo_shop.services.registry import SERVICES
 from dynamo_shop.util.deadline import Deadline
 
 pytestmark = pytest.mark.slow
@@ -42,12 +41,6 @@ async def refund(shop: JourneyScenario, id: str, units: int, force: bool = False
         amount=euros(units),
         force=force,
     )
-
-
-async def name_shop(shop: JourneyScenario) -> None:
-    shop.shop.services["config"] = SERVICES["config"]
-    await shop.close_for(1)
-    await call(shop, "config.PutShopProfile", name="Mugs", address="1 Quay")
 
 
 def list_refunded(shop: JourneyScenario) -> list[Any]:
@@ -114,7 +107,7 @@ async def test_retry_after_a_restore_skips_the_card_that_was_refunded(
 
 @in_shop
 async def test_no_number_repeats_if_one_backup_is_restored_twice(shop: JourneyScenario) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     kept, id = await buy(shop, "ann"), await buy(shop, "bob")
     invoice = await call(shop, "order.IssueInvoice", order_id=kept)
     await shop.shop.store.strong("shop_invoice").delete(kept)  # as before its copy
@@ -134,7 +127,7 @@ async def test_no_number_repeats_if_one_backup_is_restored_twice(shop: JourneySc
 @pytest.mark.parametrize("way", ["pick job", "worker", "advance"])
 @in_shop
 async def test_every_way_to_ship_issues_the_invoice(shop: JourneyScenario, way: str) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     id = await buy(shop, "ann")
     if way == "pick job":
         await call(shop, "warehouse.AdvanceJob", job_id=id, state="JOB_STATE_PACKED")
@@ -158,7 +151,7 @@ async def resolve_all(shop: JourneyScenario) -> None:
 
 @in_shop
 async def test_restarts_and_refunds_do_not_look_like_a_restore(shop: JourneyScenario) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     for count, card in enumerate(("good", "norefund"), 1):
         id = await buy(shop, card, card)
         await refund(shop, id, 1)
@@ -175,7 +168,7 @@ async def test_restarts_and_refunds_do_not_look_like_a_restore(shop: JourneyScen
 async def test_restored_table_is_noticed(
     shop: JourneyScenario, table: str, overwrite: bool
 ) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     kept, lost, later = [await buy(shop, name) for name in ("ann", "bob", "cy")]
     await issue(shop, kept)
     backup = shop.shop.store.back_up()
@@ -191,7 +184,7 @@ async def test_restored_table_is_noticed(
 
 @in_shop
 async def test_running_process_notices_overwritten_orders(shop: JourneyScenario) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     id = await buy(shop, "ann")
     backup = shop.shop.store.back_up()
     await call(shop, "order.ShipOrder", order_id=id, tracking={"carrier": "DHL"})
@@ -203,7 +196,7 @@ async def test_running_process_notices_overwritten_orders(shop: JourneyScenario)
 @pytest.mark.parametrize("witness", ["refund", "payment", "process", "operator"])
 @in_shop
 async def test_copied_directories_are_noticed_once(shop: JourneyScenario, witness: str) -> None:
-    await name_shop(shop)
+    await shop.name_shop()
     first, second = await buy(shop, "ann"), await buy(shop, "bob")
     backup, flags = shop.shop.store.back_up(), shop.shop.flags
     assert await issue(shop, first) == "INV-000001"
@@ -257,7 +250,7 @@ async def test_key_of_a_lost_declined_refund_is_not_used_again(shop: JourneyScen
 @in_shop
 async def test_rollback_after_a_restore_repeats_no_number_or_refund(shop: JourneyScenario) -> None:
     """Release 0.4.0 reads only the first counters, and replays a refund's ids from the first."""
-    await name_shop(shop)
+    await shop.name_shop()
     id = await buy(shop, "ann", "good", "norefund")
     backup = shop.shop.store.back_up()
     await issue(shop, id)
