@@ -174,7 +174,8 @@ async def whole_shop(
         payment = SERVICES["payment"]
         payment = replace(payment, make=partial(payment.make, stripe=stripe))
         shipping = SERVICES["shipping"]
-        shipping = replace(shipping, make=partial(shipping.make, settings=carriers))
+        if carriers:
+            shipping = replace(shipping, make=partial(shipping.make, settings=carriers))
         vault = vault_service(bytes(KEY_BYTES), stripe is None)
         async with (
             running_shop(

@@ -10,7 +10,7 @@ from timing.virtual_loop import passing
 
 from dynamo.transactions.engine import indexes, receipts
 from dynamo.transactions.upkeep import expiry_index, expiry_pace, node_upkeep
-from dynamo_client import Action, Field, Index
+from dynamo_client import DELETE, Action, Field, Index
 
 pytestmark = pytest.mark.slow
 
@@ -295,7 +295,7 @@ async def test_tokens_marks_and_deleted_envelopes_keep_pace(monkeypatch):
     cluster, client, _, table = await create()
 
     async def create_and_delete(number):
-        for value in (1, None):
+        for value in (1, DELETE):
             actions = [Action(table, f"{key}{number}", lambda _, v=value: v) for key in "ab"]
             await client.write(actions, token=f"{number} {value}")
 
