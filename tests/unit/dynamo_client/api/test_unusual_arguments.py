@@ -1,13 +1,11 @@
 """Empty, huge and wrong arguments, as applications pass them on from their own users."""
 
-import re
 import signal
 import subprocess
 import sys
 import warnings
 from collections.abc import Iterator
 from datetime import timedelta
-from pathlib import Path
 from typing import Any
 
 import pandas
@@ -118,17 +116,15 @@ def test_get_and_touch_reports_an_impossible_key_as_missing(db: sync.Database, n
         table.delete("")
 
 
-@pytest.mark.parametrize("cookie", [*IMPOSSIBLE_KEYS, "Zoë"], ids=lambda key: ascii(key)[:9])
-def test_the_session_recipe_survives_any_cookie(seeds: str, cookie: Any) -> None:
-    page = (Path(__file__).parents[4] / "docs/guide/modelling.md").read_text("utf-8")
-    (recipe,) = [code for code in re.findall(r"(?s)```python(.*?)```", page) if "log_in" in code]
-    names: dict[str, Any] = {}
-    exec(recipe.replace("127.0.0.1:7400", seeds), names)
-    with names["db"]:
-        for cookies in {"session": cookie}, {}, names["cookies"]:
-            assert names["find_user"](cookies) is None
-            names["log_out"](cookies)
-        assert names["find_user"](names["log_in"]("erin")) == "erin"
+def test_logins_survive_any_cookie(db: sync.Database) -> None:
+    logins = db.logins("logins")
+    token = logins.start("erin")
+    for cookie in *(key for key in IMPOSSIBLE_KEYS if isinstance(key, str)), "Zoë", None:
+        assert logins.find(cookie) is None
+        logins.end(cookie)
+    with pytest.raises(InvalidRequest, match="not bytes"):
+        logins.find(token.encode())
+    assert logins.find(token).user == "erin"
 
 
 @pytest.fixture
