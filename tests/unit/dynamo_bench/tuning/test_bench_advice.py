@@ -16,6 +16,7 @@ from dynamo_bench.harness.workloads.actions import Action
 from dynamo_bench.tuning.advice import format_table_config, rank_choices
 from dynamo_bench.tuning.choices import QuorumChoice, choices_from_model, choices_from_results
 from dynamo_bench.tuning.entries import read_entry
+from dynamo_bench.tuning.live.demand import build_shop_demand
 from dynamo_bench.tuning.requirements import (
     CAN_BE_STALE,
     NEVER_STALE,
@@ -173,6 +174,16 @@ def test_only_reads_soon_after_a_write_may_be_stale() -> None:
     traffic = summarize_traffic((at_s, Action(kind, b"k", 1)) for at_s, kind in done)
     assert traffic.read_share == pytest.approx(4 / 6)
     assert traffic.stale(QUICK) == pytest.approx((0.2 + 0 + 0.4) / 4, abs=0.01)
+
+
+@pytest.mark.slow
+def test_tune_knows_the_workloads_of_a_shop(capsys: pytest.CaptureFixture[str]) -> None:
+    cart, session, catalog = map(build_shop_demand, ("cart", "session", "catalog"))
+    assert all(each.profile and each.traffic.read_share > 0 for each in (cart, session, catalog))
+    assert cart.traffic.read_share < catalog.traffic.read_share
+    assert run_bench("tune", "--fit", "lnkd-ssd", "--workload", "catalog") == 0
+    assert run_bench("tune", "--workload", "orders") == 2
+    assert "use one of cart, session, catalog" in capsys.readouterr().err
 
 
 @pytest.mark.slow
