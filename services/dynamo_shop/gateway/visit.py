@@ -448,7 +448,7 @@ class Visit:
     async def adopt(self, tokens: user_pb2.Tokens, browser: bool) -> None:
         """Continue as the owner of the tokens, with the cart and wishlist that a guest filled."""
         if is_guest(self.user_id):
-            with ignore_reasons("PEER_MISSING", "UNIMPLEMENTED"):
+            with suppress(PeerFailed):  # a purchase may depend on signing in
                 await self.call(
                     "wishlist.MergeWishlists", source_user_id=self.user_id, user_id=tokens.user_id
                 )

@@ -64,11 +64,26 @@ async def test_a_merge_stops_at_a_full_list(
             assert (await web.call("wishlist.GetWishlist", user_id=user_id)).product_ids == [id]
 
 
-async def test_a_guests_wishlist_outlasts_an_outage_while_registering(tmp_path: Path) -> None:
+@pytest.mark.parametrize("path", ["/register", "/login"])
+async def test_a_guest_signs_in_without_the_wishlist_service(tmp_path: Path, path: str) -> None:
+    async with running_storefront(tmp_path) as web:
+        if path == "/login":
+            await web.sign_up("ann")
+        ann = await start_guest(web)
+        await ann.add_to_cart("mug")
+        async with without_services(web, "wishlist") as degraded:
+            tab = copy_browser(ann, degraded)
+            await tab.open(path)
+            await tab.submit(path, **LOGIN)
+            assert (await tab.client.get("/api/auth/session")).json()["user_id"] != ann.user_id
+            assert "Mug" in (await tab.open("/cart")).text
+
+
+async def test_a_guests_wishlist_outlasts_a_failed_sign_in(tmp_path: Path) -> None:
     async with running_storefront(tmp_path) as web:
         ann = await start_guest(web)
         await save(ann, "mug")
-        async with without_services(web, "wishlist") as degraded:
+        async with without_services(web, "cart") as degraded:
             tab = copy_browser(ann, degraded)
             await tab.open("/register")
             assert "could not sign you in" in (await tab.submit("/register", **LOGIN)).text
