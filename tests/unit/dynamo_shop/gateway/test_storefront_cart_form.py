@@ -72,3 +72,28 @@ async def test_a_lower_quantity_restores_no_removed_line(tmp_path: Path) -> None
         await ann.client.ok("DELETE", "/api/cart/items/mug")
         await ann.submit("/cart", **enter_quantities(mug="2"))
         assert await read_cart(ann) == {}
+
+
+@pytest.mark.parametrize("mugs", ["5", "2"], ids=["left alone", "typed"])
+async def test_a_refused_form_deletes_no_addition(tmp_path: Path, mugs: str) -> None:
+    async with running_storefront(tmp_path) as web:
+        await web.stock("hat")
+        await web.stock("cap")
+        ann = Shopper(web)
+        for id, units in (("mug", "5"), ("hat", "1"), ("cap", "1")):
+            await ann.add_to_cart(id, units)
+        await ann.client.ok("POST", "/api/cart/items", product_id="mug", quantity=4)
+        await ann.submit("/cart", 422, **enter_quantities(mug=mugs, hat="many", cap="3"))
+        await ann.submit("/cart", **enter_quantities(hat="2"))
+        assert await read_cart(ann) == {"mug": 9, "hat": 2, "cap": 3}
+
+
+async def test_a_page_from_before_the_upgrade_changes_the_cart(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        await web.stock("hat")
+        ann = Shopper(web)
+        await ann.add_to_cart("hat")
+        action, form = (await ann.add_to_cart("mug", "5")).find_form("/cart")
+        del form["cart"], form["context"]
+        await ann.post(action, form | {"remove": "hat"} | enter_quantities(mug="2"))
+        assert await read_cart(ann) == {"mug": 2}

@@ -26,6 +26,7 @@ from dynamo_shop.gateway.routes.checkout import CREATE_QUOTE
 from dynamo_shop.gateway.routes.recommendation import FOR_YOU
 from dynamo_shop.gateway.routes.shipping import CATALOG_BATCH_SIZE
 from dynamo_shop.gateway.storefront.editing import parse_fields
+from dynamo_shop.gateway.storefront.forms import Form
 from dynamo_shop.gateway.storefront.page import Page, build_action
 from dynamo_shop.gateway.storefront.pages.product import show_product
 from dynamo_shop.gateway.storefront.tiles import (
@@ -51,6 +52,7 @@ async def show_cart(view: View) -> Response:
     view.cart_units, ids = sum(line.quantity for line in lines), [line.product_id for line in lines]
     if not lines:
         return await view.render("cart.html", lines=lines, may_be_incomplete=cart.may_be_incomplete)
+    _reset_changed_fields(view.form, lines)
     products, (quote, refusal), row = await asyncio.gather(
         view.attempt(fetch_products(view, ids)),
         _quote_cart(view, cart),
@@ -138,21 +140,39 @@ async def save_cart(view: View) -> Response:
     units that the page showed. "Check out" shows the cart again if it differs from the page.
     """
     form = view.form
-    shown = {id: int(units) for units, id in _SHOWN_LINE.findall(form["shown"])}
+    shown = _parse_shown(form)
     if form["remove"]:
         form[name_quantity_field(form["remove"])] = "0"
     fields = parse_fields({name_quantity_field(id): form.parse_integer for id in shown})
     typed = {id: fields[name_quantity_field(id)] for id in shown}
+    if not form["context"]:  # a page of 0.10.0; without `shown`, a key covers only one change
+        view.visit.idempotency_key = None
     for id, units in shown.items():
         if typed[id] != units:
             line = {"cart_id": form["cart"], "context": form["context"], "quantity": units}
-            await _set_line(view, id, typed[id], name_quantity_field(id), shown=line)
+            scope = {"shown": line} if form["context"] else {}
+            await _set_line(view, id, typed[id], name_quantity_field(id), **scope)
     if form["checkout"] and any(typed.values()):
         stored = {line.product_id: line.quantity for line in (await view.run(GET_CART)).lines}
         if stored != {id: quantity for id, quantity in typed.items() if quantity}:
             return view.redirect("/cart", "cart_changed")
         return view.redirect("/checkout")
     return view.redirect("/cart", "removed" if form["remove"] else "")
+
+
+def _parse_shown(form: Form) -> dict[str, int]:
+    return {id: int(units) for units, id in _SHOWN_LINE.findall(form["shown"])}
+
+
+def _reset_changed_fields(form: Form, lines: Sequence[common_pb2.Line]) -> None:
+    """Show a refused form with the current quantity of each line that has changed since.
+
+    The new page vouches for all units, so an old quantity would remove those that were added.
+    """
+    shown = _parse_shown(form)
+    for line in lines:
+        if shown.get(line.product_id, line.quantity) != line.quantity:
+            form[name_quantity_field(line.product_id)] = str(line.quantity)
 
 
 async def set_quantity(view: View) -> Response:
