@@ -52,6 +52,11 @@ _MONEY = (
         _PRICE,
         refuses=False,
     ),
+    _Rule(
+        r"\b(sale|special|promo|promotion) (starts?|begins?|ends?|from|to|until)\b",
+        rf"{_UNSET}|0000-00-00.*",
+        "only the columns `date sale price starts` and `date sale price ends` limit a sale",
+    ),
     _Rule(r"price|preis|discount|\bfees?\b|surcharge|deposit", _UNSET, _PRICE),
     _Rule(
         r"\bmin(imum|imal)? (order|cart|quantity)",
