@@ -8,6 +8,7 @@ from dynamo_protos.shop import common_pb2, shipping_pb2, shipping_pb2_grpc
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument, NotFound, PeerFailed
 from dynamo_shop.domain.ids import check_id, tracking_id_of
 from dynamo_shop.domain.places import check_places
+from dynamo_shop.domain.sample_shipping import build_default_rates
 from dynamo_shop.domain.settings import DEMO_FULFILMENT
 from dynamo_shop.runtime.calls import read_rpc, write_rpc
 from dynamo_shop.runtime.clients.currencies import check_known, list_currencies
@@ -33,7 +34,7 @@ from dynamo_shop.services.shipping.logic import (
     create_shipment,
     from_value,
 )
-from dynamo_shop.services.shipping.rates import build_default_rates, fill_inheritance, parse_rates
+from dynamo_shop.services.shipping.rates import fill_inheritance, parse_rates
 from dynamo_shop.store.policies import Policy, PolicyTable
 from dynamo_shop.store.tables import TableSpec
 from dynamo_shop.store.timers import declare_timers

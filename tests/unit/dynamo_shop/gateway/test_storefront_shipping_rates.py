@@ -127,3 +127,13 @@ async def test_the_checklist_asks_for_the_time_zone(web: Web) -> None:
     await sam.open(PATH)
     await sam.submit("/time-zone", time_zone="Pacific/Auckland")
     assert "Set the time zone Pacific/Auckland Take" in (await sam.open("/staff/setup")).text
+
+
+async def test_the_checklist_asks_to_replace_the_sample_rates(web: Web) -> None:
+    sam = await Shopper(web).register("sam", "staff")
+    await sam.open(PATH)
+    await sam.submit("/time-zone", time_zone="Pacific/Auckland")
+    assert "pay sample shipping rates To do" in (await sam.open("/staff/setup")).text
+    table = await web.call("shipping.GetRates")
+    await web.call("shipping.PutRates", zones=table.zones, rates=table.rates[:2])
+    assert "Check shipping 2 rates in USD Set the" in (await sam.open("/staff/setup")).text

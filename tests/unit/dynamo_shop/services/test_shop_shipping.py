@@ -27,12 +27,13 @@ from dynamo_protos.shop.shipping_pb2 import SHIPMENT_STATE_IN_TRANSIT as IN_TRAN
 from dynamo_shop.domain.crypto.webhooks import sign_webhook, verify_webhook
 from dynamo_shop.domain.errors import CannotServe, PeerFailed, ShopError
 from dynamo_shop.domain.money import from_message
+from dynamo_shop.domain.sample_shipping import build_default_rates
 from dynamo_shop.domain.settings import CARRIER_PACE_S
 from dynamo_shop.runtime.peers import call_peer
 from dynamo_shop.runtime.service import ServiceHost, wall_ms
 from dynamo_shop.services.shipping import servicer
 from dynamo_shop.services.shipping.carriers import CarrierSettings, read_carrier_settings
-from dynamo_shop.services.shipping.rates import build_default_rates, parse_rates
+from dynamo_shop.services.shipping.rates import parse_rates
 
 SECRET = "a secret of some length"
 MUG = common_pb2.Line(product_id="mug", quantity=1)

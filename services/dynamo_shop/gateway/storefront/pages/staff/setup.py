@@ -6,6 +6,7 @@ from starlette.responses import Response
 
 from dynamo_shop.domain.json_messages import to_json
 from dynamo_shop.domain.products.samples import read_sample_products, select_samples
+from dynamo_shop.domain.sample_shipping import has_sample_rates
 from dynamo_shop.gateway.errors import HttpError, invalid
 from dynamo_shop.gateway.routes.user import FIND_USER, SET_ROLES
 from dynamo_shop.gateway.storefront.page import declare_staff_page
@@ -22,7 +23,13 @@ async def show_setup(view: View) -> Response:
     tax, shipping, samples = await asyncio.gather(
         view.run(GET_TAX), view.run(GET_SHIPPING_RATES), _list_samples(view)
     )
-    return await view.render("staff/setup.html", tax=tax, shipping=shipping, samples=samples)
+    return await view.render(
+        "staff/setup.html",
+        tax=tax,
+        shipping=shipping,
+        has_sample_rates=has_sample_rates(shipping),
+        samples=samples,
+    )
 
 
 async def remove_samples(view: View) -> Response:
