@@ -113,9 +113,11 @@ class GetCoordinator(Component):
             return self._fail(get, Code.CORRUPT_DATA, now_ms, str(error))
         if get.holders is not None and not get.holders.is_met(held := self._holders(get, behind)):
             return self._write_back(get, QuorumRead(get.holders), record, held, now_ms)
+        payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
+        if get.shares_record:
+            payloads = self._shared.share_payloads(get.key, payloads)
         self._close(get, now_ms, has_failed=False)
         state.metrics.get_ok.observe(now_ms - get.started_ms)
-        payloads = live_payloads(record, table.conflict_rule, get.wall_ms)
         state.metrics.siblings.observe(len(payloads))
         seen = build_shown_context(record, table.conflict_rule, get.wall_ms)
         context = encode_context(get.key, seen)

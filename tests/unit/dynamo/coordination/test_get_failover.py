@@ -79,3 +79,21 @@ def test_an_overdue_peer_is_hedged_to_only_in_place_of_a_suspect() -> None:
     assert asked == [], "n2 is slow, but n3 does not answer at all"
     cluster.pass_ms(200)
     assert cluster.machines[N1].metrics.hedges == 1, "now n2 is overdue as well"
+
+
+def test_gets_that_stop_waiting_together_share_a_large_value() -> None:
+    """A node that is catching up waits for its silent peers, and then answers from its own copy."""
+    cluster, value, ids = DiskCluster(), bytes(300_000), range(500, 520)
+    done(cluster.put("n1", KEY, value))
+    cluster.machines[N1].kernel.state.freshness.find_own = lambda _: frozenset([CART])
+    cluster.pass_ms(100)
+    for peer in "n2", "n3":
+        cluster.hold("n1", peer)
+    for id in ids:
+        cluster.feed_message("n1", Get(GET, id, 0, 0, CART, KEY, b"", 1))
+    cluster.settle()
+    assert not cluster.answers.keys() & ids
+    cluster.pass_ms(1000)
+    first, *others = [cluster.answers[id].payloads[0] for id in ids]
+    assert first == value
+    assert sum(each is not first for each in others) == 0
