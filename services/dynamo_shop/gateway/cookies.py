@@ -18,6 +18,9 @@ from dynamo_shop.gateway.scope import COOKIES
 ACCESS, REFRESH, GUEST = "shop_access", "shop_refresh", "shop_guest"
 RETIRED = "shop_retired"
 """Former guest cookies whose carts may have lines on a replica that was missing."""
+UNMERGED_WISHES = "shop_unmerged_wishes"
+"""Former guests whose wishlists have yet to move to an account. A guest's access token, although
+revoked, proves that this browser was that guest."""
 SIGNED_OUT = "shop_signed_out"
 """The ids of sessions whose revocation is not confirmed. An id alone cannot be used to log in."""
 SHOWN_CART = "shop_shown_cart"
@@ -27,6 +30,8 @@ SIGNATURE_FIELD = "csrf_signature"
 LIFETIME_S = 30 * 24 * 3600
 RETIRED_MAX = 4
 """Each costs reads at every use of the cart. Beyond this, the oldest is no longer merged."""
+UNMERGED_WISHES_MAX = 4
+"""Each adds an access token to every request. Beyond this, the oldest is no longer merged."""
 SIGNED_OUT_MAX = 4
 """Each costs a call per request. Beyond this, only the gateway remembers the oldest."""
 
@@ -69,6 +74,14 @@ class Cookies:
         """Remember the guest cookie, which the caller then replaces."""
         kept = [*self.list_retired(), (now_ms, self.get(GUEST))][-RETIRED_MAX:]
         self.set(RETIRED, "|".join(f"{time_ms}:{secret}" for time_ms, secret in kept))
+
+    def list_unmerged_wishes(self) -> list[tuple[str, str]]:
+        """Return (the account's user id, the guest's access token) pairs, the oldest first."""
+        found = re.findall(r"([\w.-]+):([\w.-]+)", self.get(UNMERGED_WISHES), re.ASCII)
+        return found[-UNMERGED_WISHES_MAX:]
+
+    def set_unmerged_wishes(self, pairs: list[tuple[str, str]]) -> None:
+        self.set(UNMERGED_WISHES, "|".join(map(":".join, pairs[-UNMERGED_WISHES_MAX:])))
 
     def list_signed_out(self) -> list[str]:
         """Return the ids of the sessions that may still need revoking, the oldest first."""

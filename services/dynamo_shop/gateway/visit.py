@@ -343,6 +343,8 @@ class Visit:
             structlog.get_logger().info(
                 "staff request", staff=self.user_id, route=route.line, ids=ids
             )
+        if route.rpc.startswith("wishlist."):
+            await self._merge_wishes(self.user_id)
         try:
             response = await self._dispatch(route, request, values)
         except (PeerFailed, InvalidArgument) as failure:
@@ -448,10 +450,9 @@ class Visit:
     async def adopt(self, tokens: user_pb2.Tokens, browser: bool) -> None:
         """Continue as the owner of the tokens, with the cart and wishlist that a guest filled."""
         if is_guest(self.user_id):
-            with suppress(PeerFailed):  # a purchase may depend on signing in
-                await self.call(
-                    "wishlist.MergeWishlists", source_user_id=self.user_id, user_id=tokens.user_id
-                )
+            guest = tokens.user_id, self._access_token
+            self.cookies.set_unmerged_wishes([*self.cookies.list_unmerged_wishes(), guest])
+        await self._merge_wishes(tokens.user_id)
         if browser:
             self._issue_guest_cookie()
         target = self._guest_id if is_guest(tokens.user_id) else tokens.user_id
@@ -463,6 +464,23 @@ class Visit:
         if browser:
             await self.gateway.revocations.revoke_login(self.cookies)  # its cookies are replaced
             await self._keep(tokens)
+
+    async def _merge_wishes(self, user_id: str) -> None:
+        """Move the wishlists of this browser's former guests to the account that they signed in to.
+
+        After a failure, which must not prevent a purchase, the next use of the wishlist retries.
+        """
+        pending = self.cookies.list_unmerged_wishes()
+        with suppress(PeerFailed, TimeoutError):
+            for token in [token for owner, token in pending if owner == user_id]:
+                async with asyncio.timeout(SHOPPING_WAIT_S):
+                    guest = (await self._load_verifier()).verify(token, now_ms=0)
+                    if guest is not None and is_guest(guest.user_id):
+                        await self.call(
+                            "wishlist.MergeWishlists", source_user_id=guest.user_id, user_id=user_id
+                        )
+                pending.remove((user_id, token))
+                self.cookies.set_unmerged_wishes(pending)
 
     def forget_session(self) -> None:
         """Delete the login cookies."""
@@ -519,12 +537,15 @@ class Visit:
         self.cookies.set(REFRESH, tokens.refresh_token)
         self.claims = await self._verify(tokens.access_token) or _GUEST
 
-    async def _verify(self, token: str) -> Claims | None:
+    async def _load_verifier(self) -> TokenVerifier:
         async def load() -> TokenVerifier:
             return TokenVerifier((await self.call("user.GetVerificationKey")).jwk)
 
+        return await self.gateway.verifiers.get(None, load)
+
+    async def _verify(self, token: str) -> Claims | None:
         self._access_token = token
-        verifier = await self.gateway.verifiers.get(None, load)
+        verifier = await self._load_verifier()
         if claims := verifier.verify(token, self.gateway.wall_ms()):
             self.session_id = claims.session_id
         return claims

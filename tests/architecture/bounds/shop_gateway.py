@@ -38,6 +38,13 @@ SHOP_GATEWAY: tuple[Bound, ...] = (
         "unit/dynamo_shop/gateway/test_storefront_wishes.py::test_a_browser_remembers_few_wishes",
     ),
     Bound(
+        "guests of a browser whose wishlists await a merge",
+        ("dynamo_shop.gateway.cookies:UNMERGED_WISHES_MAX",),
+        "the oldest is no longer merged",
+        "",
+        "unit/dynamo_shop/gateway/test_storefront_wishes.py::test_a_browser_remembers_few_guests",
+    ),
+    Bound(
         "retired guest carts of a browser",
         ("dynamo_shop.gateway.cookies:RETIRED_MAX",),
         "the oldest is no longer merged",

@@ -5,6 +5,10 @@ from pathlib import Path
 import pytest
 from shop.gateway import PASSWORD, Web
 from shop.pages import Shopper, running_storefront, without_services
+from starlette.requests import HTTPConnection
+
+from dynamo_shop.gateway.cookies import UNMERGED_WISHES, UNMERGED_WISHES_MAX, Cookies
+from dynamo_shop.gateway.scope import COOKIES
 
 pytestmark = pytest.mark.slow
 
@@ -71,12 +75,35 @@ async def test_a_guest_signs_in_without_the_wishlist_service(tmp_path: Path, pat
             await web.sign_up("ann")
         ann = await start_guest(web)
         await ann.add_to_cart("mug")
+        await save(ann, "mug")
         async with without_services(web, "wishlist") as degraded:
             tab = copy_browser(ann, degraded)
             await tab.open(path)
             await tab.submit(path, **LOGIN)
             assert (await tab.client.get("/api/auth/session")).json()["user_id"] != ann.user_id
             assert "Mug" in (await tab.open("/cart")).text
+        tab = copy_browser(tab, web)
+        assert await list_wishes(tab) == ["mug"]
+        assert UNMERGED_WISHES not in tab.client.cookies
+
+
+async def test_unmerged_wishes_go_to_no_other_account(tmp_path: Path) -> None:
+    async with running_storefront(tmp_path) as web:
+        await web.sign_up("ann")
+        guest = await start_guest(web)
+        await save(guest, "mug")
+        async with without_services(web, "wishlist") as degraded:
+            tab = copy_browser(guest, degraded)
+            await tab.open("/login")
+            await tab.submit("/login", **LOGIN)
+        bob = await Shopper(web).register("bob")
+        bob_id = (await bob.client.get("/api/auth/session")).json()["user_id"]
+        signed = tab.client.cookies[UNMERGED_WISHES]
+        unsigned = f"{bob_id}:{signed.partition(':')[2].rpartition('.')[0]}.AAAA"
+        for cookie in signed, unsigned, f"{bob_id}:{guest.user_id}":
+            bob.client.cookies.set(UNMERGED_WISHES, cookie)
+            assert await list_wishes(bob) == []
+        assert "Mug" in (await copy_browser(tab, web).open("/wishlist")).text
 
 
 async def test_a_guests_wishlist_outlasts_a_failed_sign_in(tmp_path: Path) -> None:
@@ -130,3 +157,12 @@ async def test_a_browser_remembers_few_wishes(
         ann = Shopper(web)
         await save(ann, "hat", "mug")
         assert await list_wishes(await ann.register("ann")) == ["mug"]
+
+
+def test_a_browser_remembers_few_guests() -> None:
+    cookies = Cookies(
+        HTTPConnection({"type": "http", "headers": [], "scheme": "http", COOKIES: []})
+    )
+    guests = [("ann", f"token{at}") for at in range(UNMERGED_WISHES_MAX + 1)]
+    cookies.set_unmerged_wishes(guests)
+    assert cookies.list_unmerged_wishes() == guests[1:]
