@@ -19,21 +19,33 @@ from typing import Any
 
 from dynamo.encryption.errors import KeyFileError
 from dynamo.encryption.keyring import KEY_BYTES, KEY_IDS, Key, Keyring
-from dynamo.toolkit.inputs.errors import InputError, warn
+from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.json_files import parse_json
 from dynamo.toolkit.inputs.text import read_text
-from dynamo.toolkit.process.files import create_directory, create_private_file, replace_private_file
+from dynamo.toolkit.process.files import (
+    create_directory,
+    create_private_file,
+    replace_private_file,
+    restrict_to_owner,
+)
 from dynamo.toolkit.process.platforms import require_posix
 
 
 def load_keyring(path: str | Path) -> Keyring:
-    """Read a key file, or the only file in a directory such as a Kubernetes secret mount."""
+    """Read a key file, or the only file in a directory such as a Kubernetes secret mount.
+
+    A file that every user can read is made private, or refused if the caller cannot change it.
+    """
     with _translate_errors(path):
         file = _find_file(path)
         keys = _parse_keys(read_text(file))
-        # Windows has access lists instead, and reports this bit for every file.
-        if sys.platform != "win32" and file.stat().st_mode & stat.S_IROTH:
-            warn(str(path), "every user can read this key file; set its mode to 0600 or 0440")
+        if _is_public(file):
+            restrict_to_owner(file)
+        if _is_public(file):
+            raise KeyFileError(
+                f"every user can read the key file {path}; set its mode to 0600, or in Kubernetes "
+                "the secret volume's defaultMode to 0440"
+            )
     return Keyring(keys, str(path))
 
 
@@ -68,6 +80,11 @@ def retire_key(path: str | Path, key_id: int) -> Keyring:
         if key_id == old.active_id:
             raise KeyFileError(f"key {key_id} is active; run `dynamo-node keys rotate` first")
         return _save(file, [key for key in old.keys.values() if key.id != key_id])
+
+
+def _is_public(file: Path) -> bool:
+    """Windows has access lists instead, and reports this bit for every file."""
+    return sys.platform != "win32" and bool(file.stat().st_mode & stat.S_IROTH)
 
 
 def _generate_key(key_id: int) -> Key:

@@ -121,6 +121,18 @@ def test_invalid_file_is_not_quoted(tmp_path: Path, text: str) -> None:
     assert BASE64[:8] not in str(caught.value)
 
 
+def test_a_public_key_file_is_made_private_or_refused(tmp_path: Path, monkeypatch) -> None:
+    file = tmp_path / "keys"
+    file.write_text(DOCUMENT)
+    file.chmod(0o644)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: file.stat().st_uid + 1)
+        with pytest.raises(KeyFileError, match="every user can read"):
+            load_keyring(file)
+    assert load_keyring(file).active_id == 1
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
 def test_kubernetes_secret_mount(tmp_path: Path) -> None:
     created = create_key_file(tmp_path / "..2030_01_01" / "keys")
     (tmp_path / "..data").symlink_to("..2030_01_01")
