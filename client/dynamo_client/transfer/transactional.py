@@ -49,6 +49,8 @@ async def export_items(
     records = db.transactions.table(model.info).scan(after=after)
     await retry_transient(records.more)  # a refusal must not leave a partial file
     is_order_saved, malformed = after is not None or not can_resume(file), 0
+    if after is None and can_resume(file):
+        _incomplete_path(file).unlink(missing_ok=True)
     async with (
         export_rows(file, resume=resume, format_row=formatter) as write,
         scan_in_batches(records, partial(retry_transient, records.more)) as batches,
@@ -64,13 +66,19 @@ async def export_items(
                 except MalformedItem as error:
                     if (malformed := malformed + 1) <= MALFORMED_SHOWN:
                         warn(file, error.message)
+            if len(rows) < len(batch) and can_resume(file):
+                await finish_in_thread(write_atomically, _incomplete_path(file), "")
             await write(rows)
             progress.add(len(rows))
+    left_out = f"{malformed:,}" if malformed else ""
     if can_resume(file):
+        if after is not None and _incomplete_path(file).exists():
+            left_out = f"at least {max(malformed, 1):,}"
         _order_path(file).unlink(missing_ok=True)
-    if malformed:
+        _incomplete_path(file).unlink(missing_ok=True)
+    if left_out:
         raise InvalidRequest(
-            f"{file} is incomplete; malformed items left out: {malformed:,}. `dynamo scan` shows "
+            f"{file} is incomplete; malformed items left out: {left_out}. `dynamo scan` shows "
             "them; replace or delete them, and export again"
         )
 
@@ -156,6 +164,11 @@ def format_item(row: Row) -> bytes:
 def _order_path(file: str) -> Path:
     """The file that records the scan's order, which a restore of the table changes."""
     return Path(f"{partial_path(file)}.order")
+
+
+def _incomplete_path(file: str) -> Path:
+    """The file whose presence tells a resumed export that items were left out."""
+    return Path(f"{partial_path(file)}.incomplete")
 
 
 def _recover_position(model: TableModel, file: str) -> Record | None:

@@ -198,3 +198,22 @@ def test_a_key_of_the_wrong_type_is_refused_not_missing(ddb: Client, db: sync.Da
             list(records)
     assert table.get(seven, sort_key=one) == item
     assert [each.value for each in table.query(seven, ge=one)] == [item]
+
+
+def test_a_resumed_export_reports_what_an_earlier_run_left_out(
+    ddb: Client, db: sync.Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name, file = create_table(ddb, {"sk": "S"}), tmp_path / "items.jsonl"
+    db.transactions.table(name).put("p", Unchecked("text"), sort_key="01")
+    ddb.put_item(TableName=name, Item=build("02"))
+
+    def interrupt(name: str) -> None:
+        raise RuntimeError
+
+    with monkeypatch.context() as patch:
+        patch.setattr("dynamo_client.transfer.export_files._publish", interrupt)
+        with pytest.raises(RuntimeError):
+            sync_backups.export_table(db, name, file)
+    with pytest.raises(InvalidRequest, match="left out: at least 1"):
+        sync_backups.export_table(db, name, file, resume=True)
+    assert list(tmp_path.glob("items.*")) == [file]
