@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import ValidationError, convert
 from msgspec.structs import replace
 
-from dynamo.errors import Code, DynamoError, Failure
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest
 from dynamo.membership.reconfiguration.candidates import Candidate
 from dynamo.membership.reconfiguration.plan import list_nodes
 from dynamo.membership.reconfiguration.targets import list_automatic
@@ -42,14 +42,23 @@ REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts", "members"}
 
 
 async def commit(
-    db: Database, action: str, fields: Sequence[object], epoch: int | None, wait: bool
+    db: Database,
+    action: str,
+    fields: Sequence[object],
+    epoch: int | None,
+    wait: bool,
+    *,
+    accepts_loss: bool = False,
 ) -> CommandResult:
-    """Submit a change and, with `wait`, follow it to completion."""
+    """Submit a change and, with `wait`, follow it to completion.
+
+    Raises InvalidRequest if it may lose acknowledged writes, unless the operator `accepts_loss`.
+    """
     match command := parse_if_valid(action, fields):
         case LeaveNode(leaver) | ReplaceNode(leaver):
-            print_text((), await warn_of_lost_copies(db, leaver))
+            print_text((), await check_lost_copies(db, [leaver], accepts_loss=accepts_loss))
         case SetMembers(removed=removed) if removed:
-            print_text((), await warn_of_lost_copies(db, *removed))
+            print_text((), await check_lost_copies(db, removed, accepts_loss=accepts_loss))
     response = await _submit(db, action, fields, epoch, wait)
     report = {"verdict": response.verdict, "epoch": response.epoch, "text": response.text}
     if response.verdict != "won":
@@ -108,8 +117,13 @@ async def apply_own_settings(
     return command if has_weight else replace(command, node=node)
 
 
-async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:
-    """Warn of unreachable nodes to be removed, including those that are leaving already."""
+async def check_lost_copies(
+    db: Database, leavers: Collection[str], *, accepts_loss: bool
+) -> list[str]:
+    """Warn of unreachable nodes to be removed, including those that are leaving already.
+
+    Raises InvalidRequest if they may have every copy of a write, unless that loss is accepted.
+    """
     try:
         nodes = await _fetch_nodes(db) if leavers else {}
     except DynamoError:  # a failed check must not prevent the change
@@ -128,11 +142,14 @@ async def warn_of_lost_copies(db: Database, *leavers: str) -> list[str]:
         if table.sloppy and not table.is_strong and table.w_least <= len(down)
     )
     if exposed:
-        warnings.append(
-            f"warning: {', '.join(down)} may hold every copy of acknowledged writes to these "
-            f"sloppy tables: {', '.join(exposed)}. A node that is only cut off still accepts "
-            "writes: stop it first, or reconnect it to keep those writes"
+        risk = (
+            f"{', '.join(down)} may hold every copy of acknowledged writes to these sloppy "
+            f"tables: {', '.join(exposed)}. A node that is only cut off still accepts writes. "
+            "Reconnect it to keep those writes, or stop it and commit with --yes to give them up"
         )
+        if not accepts_loss:
+            raise InvalidRequest(risk)
+        warnings.append(f"warning: {risk}")
     return warnings
 
 

@@ -65,7 +65,13 @@ async def plan_file(db: Database, file: Path, removed: Sequence[str]) -> Command
 
 
 async def commit_file(
-    db: Database, file: Path, removed: Sequence[str], epoch: int | None, wait: bool
+    db: Database,
+    file: Path,
+    removed: Sequence[str],
+    epoch: int | None,
+    wait: bool,
+    *,
+    accepts_loss: bool = False,
 ) -> CommandResult:
     """Commit the file's members. The result is a failure if the file has other edits."""
     for _ in range(ATTEMPTS):
@@ -74,7 +80,9 @@ async def commit_file(
             raise InvalidRequest(f"{file} may be outdated: {'. '.join(reversals)}")
         unstarted = describe_unstarted([each.node.name for each in command.nodes], view)
         print_text((), [f"warning: {line}" for line in unstarted])
-        result = await member_change.commit(db, *encode_command(command), epoch, wait)
+        result = await member_change.commit(
+            db, *encode_command(command), epoch, wait, accepts_loss=accepts_loss
+        )
         is_overtaken = result.json["epoch"] > view.rings.ring.epoch
         if epoch is not None or not (
             is_overtaken and result.json["verdict"] in ("lost", "refused")

@@ -18,7 +18,7 @@ from dynamo.toolkit.health.loss_summary import describe_loss, format_losses, for
 from dynamo.toolkit.health.losses import Loss, predict_losses
 from dynamo.toolkit.health.workers import merge_reports
 from dynamo_client.backups.restoring.restore_control import fetch_topology
-from dynamo_client.cli.member_change import list_candidates, list_held_hints, warn_of_lost_copies
+from dynamo_client.cli.member_change import check_lost_copies, list_candidates, list_held_hints
 from dynamo_client.cli.output import DONE
 from dynamo_client.cli.plan_space import describe_space
 from dynamo_client.cli.plan_streams import (
@@ -54,7 +54,7 @@ async def show_plan(db: Database, command: RingCommand) -> CommandResult:
     plan, joining = plan_ring(command, view)
     if view.latest.members != ring.members:
         notes.append("a change is under way; this plan counts from the ring before it")
-    notes += await warn_of_lost_copies(db, *leaving(ring, plan.target))
+    notes += await check_lost_copies(db, leaving(ring, plan.target), accepts_loss=True)
     receivers = {node for move in plan.moves for node in move.gaining if node in view.down}
     if down := [*group_by_node(sorted(receivers))]:
         notes.append(

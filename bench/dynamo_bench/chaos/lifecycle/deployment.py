@@ -207,7 +207,7 @@ class Deployment:
     async def commit_members(self, *removed: str) -> None:
         """Apply cluster.yml without these members, and wait until the data has moved."""
         self.members = [name for name in self.members if name not in removed]
-        consent = ("--remove", ",".join(removed)) if removed else ()
+        consent = ("--remove", ",".join(removed), "--yes") if removed else ()
         await self.operator.member(
             "commit", "--config", str(self._write_config()), *consent, "--wait"
         )

@@ -100,6 +100,12 @@ WorkersOption = Annotated[
     ),
 ]
 Wait = Annotated[bool, typer.Option("--wait", help="Wait until the data has moved.")]
+AcceptsLoss = Annotated[
+    bool,
+    typer.Option(
+        "--yes", help="Remove unreachable nodes even if they may have the only copies of writes."
+    ),
+]
 ConfigFile = Annotated[
     Path | None, typer.Option(metavar="FILE", help="A cluster.yml whose nodes become the members.")
 ]
@@ -124,11 +130,14 @@ def commit_config(
     remove: Removed = None,
     epoch: OnEpoch = None,
     wait: Wait = False,
+    yes: AcceptsLoss = False,
 ) -> None:
-    if file := _choose_file(context, config, has_options=bool(remove) or epoch is not None or wait):
+    has_options = bool(remove) or epoch is not None or wait or yes
+    if file := _choose_file(context, config, has_options=has_options):
         from dynamo_client.cli.member_file import commit_file
 
-        run(context, lambda db: commit_file(db, file, _split_names(remove), epoch, wait))
+        names = _split_names(remove)
+        run(context, lambda db: commit_file(db, file, names, epoch, wait, accepts_loss=yes))
 
 
 @plan.command(name="join")
@@ -200,13 +209,17 @@ def commit_join(
 
 @commit.command(name="leave")
 def commit_leave(
-    context: typer.Context, node: Node, epoch: OnEpoch = None, wait: Wait = False
+    context: typer.Context,
+    node: Node,
+    epoch: OnEpoch = None,
+    wait: Wait = False,
+    yes: AcceptsLoss = False,
 ) -> None:
     """Remove a node. Stop it once its data has moved.
 
     A node that cannot be reached can be removed during another change, which then starts over.
     """
-    _commit(context, LeaveNode(node), epoch, wait)
+    _commit(context, LeaveNode(node), epoch, wait, accepts_loss=yes)
 
 
 @commit.command(name="replace")
@@ -221,6 +234,7 @@ def commit_replace(
     epoch: OnEpoch = None,
     wait: Wait = False,
     workers: WorkersOption = None,
+    yes: AcceptsLoss = False,
 ) -> None:
     """Replace a dead node.
 
@@ -229,7 +243,8 @@ def commit_replace(
     If NEW is a member that is leaving, it stays.
     """
     successor = NewNode(node, host, zone, weight, *_parse_address(address))
-    _commit(context, ReplaceNode(dead, successor, workers=workers or 0), epoch, wait)
+    command = ReplaceNode(dead, successor, workers=workers or 0)
+    _commit(context, command, epoch, wait, accepts_loss=yes)
 
 
 @commit.command(name="weight")
@@ -294,12 +309,21 @@ def transfers(
     run(context, lambda db: member_change.transfers(db, wait))
 
 
-def _commit(context: typer.Context, command: MemberCommand, epoch: int | None, wait: bool) -> None:
+def _commit(
+    context: typer.Context,
+    command: MemberCommand,
+    epoch: int | None,
+    wait: bool,
+    *,
+    accepts_loss: bool = False,
+) -> None:
     async def action(db: Database) -> CommandResult:
         sent = command
         if isinstance(sent, JoinNode | ReplaceNode):
             sent = await member_change.apply_own_settings(db, sent, has_weight=_has_weight(context))
-        return await member_change.commit(db, *encode_command(sent), epoch, wait)
+        return await member_change.commit(
+            db, *encode_command(sent), epoch, wait, accepts_loss=accepts_loss
+        )
 
     run(context, action)
 

@@ -5,6 +5,8 @@ from types import SimpleNamespace
 import pytest
 from clusters.membership_cluster import MembershipCluster
 
+from dynamo.config import TableConfig
+from dynamo.errors import InvalidRequest
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.ring.joint import Rings
@@ -20,9 +22,10 @@ class FakeDatabase:
 
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys, self.printed_before_change = capsys, None
+        self.tables = {}
 
     def view(self):
-        return SimpleNamespace(ring=None, rings=Rings(self.ring()), tables={})
+        return SimpleNamespace(ring=None, rings=Rings(self.ring()), tables=self.tables)
 
     def ring(self):
         return MembershipCluster(4).first.ring
@@ -75,3 +78,14 @@ async def test_removing_an_unreachable_member_warns_beforehand(action, node, cap
     result = await commit(db, action, [node, *successor], 1, wait=False)
     assert result.status == DONE
     assert (f"{node} cannot hand over its data" in db.printed_before_change) == (node == "n4")
+
+
+@pytest.mark.slow
+async def test_removing_every_copy_of_a_write_needs_consent(capsys):
+    db = FakeDatabase(capsys)
+    db.tables = {1: TableConfig(name="clicks", id=1, n=3, r=1, w=1, conflict_rule="siblings")}
+    with pytest.raises(InvalidRequest, match=r"clicks.*--yes"):
+        await commit(db, "leave", ["n4"], 1, wait=False)
+    assert db.printed_before_change is None
+    assert (await commit(db, "leave", ["n1"], 1, wait=False)).status == DONE
+    assert (await commit(db, "leave", ["n4"], 1, wait=False, accepts_loss=True)).status == DONE
