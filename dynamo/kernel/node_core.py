@@ -249,7 +249,7 @@ class NodeCore:
             self.witness_wait.awaited.update(self._list_witnesses(self.kernel))
 
     def guard_against_clock_steps(self, host_boot: str) -> None:
-        """Use a deletion clock while the cluster has one machine. Call it before any event."""
+        """Use a deletion clock. Call it before any event."""
         self._saved_clock.restore_deletion_clock(host_boot)
         self.clock.is_one_machine = lambda: (
             self.clock.host_count == 1 or is_local_cluster(at for at, _ in self.members().values())

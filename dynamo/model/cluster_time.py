@@ -42,7 +42,7 @@ from statistics import median_low
 from typing import Any, Final, Literal, NamedTuple
 
 from dynamo.model.clock_hold import Hold, add_step, choose_hold, drop_elapsed, find_behind_ms
-from dynamo.model.deletion_clock import SAVE_INTERVAL_MS, DeletionClock
+from dynamo.model.deletion_clock import LONG_DOWNTIME_MS, SAVE_INTERVAL_MS, DeletionClock
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.util.tuples import new_tuple
@@ -120,8 +120,9 @@ class ClusterTime:
         """The local clock's offset at the latest decision, plus any sleep since."""
         self.hold: Hold = ()
         """The steps that a cluster on one host has yet to follow. A restart sets the saved one."""
-        self.is_one_machine: Callable[[], bool] = bool
-        """Returns whether all members share this clock. Only then is there a `deletion` clock."""
+        self.is_one_machine: Callable[[], bool] | None = None
+        """Returns whether all members are known to share this clock. A driver that leaves it None
+        has no `deletion` clock."""
         self.deletion: DeletionClock | None = None
         self.saved_ms = 0
         """With `deletion`, a recent time, from which that clock resumes after a reboot."""
@@ -293,9 +294,18 @@ class ClusterTime:
         """Return the source of the time, and how far the system clock is ahead of that time."""
         ahead_ms = round(self._own_ms - self._reference_ms) if self.is_corrected else 0
         status = {"source": self.source, "ahead_ms": ahead_ms}
-        if self.deletion is not None and self.deletion.pending_ms:
-            status["deletion_behind_ms"] = self.deletion.pending_ms
+        if jump_ms := self.measure_suspect_jump_ms():
+            status["deletion_behind_ms"] = jump_ms
         return status
+
+    def measure_suspect_jump_ms(self) -> int:
+        """Return the jump that deletion has yet to follow, or 0 if it looks like a usual reboot."""
+        if self.deletion is None or self.is_one_machine is None:
+            return 0
+        _, pending_ms, until_ms = self.deletion
+        is_step = until_ms > STEP_HOLD_MS
+        is_long = pending_ms >= LONG_DOWNTIME_MS and self.is_one_machine()
+        return pending_ms if is_step or is_long else 0
 
     @property
     def _offset_ms(self) -> float:
@@ -373,9 +383,7 @@ class ClusterTime:
     def _move_deletion_clock(self, now_ms: float) -> None:
         """It sees a held step when the hold begins, so that the two delays end together."""
         before = self.deletion, self.saved_ms
-        if not self.is_one_machine():
-            self.deletion, self.saved_ms = None, 0
-        elif self._is_confirmed:
+        if self.is_one_machine is not None and self._is_confirmed:
             offset_ms = int(self._reference_ms + max(self._held_ms, 0) - self._suspended_ms)
             uptime_ms = int(now_ms + self._suspended_ms)
             last = self.deletion or DeletionClock.start(

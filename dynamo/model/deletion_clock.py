@@ -1,11 +1,12 @@
-"""The time up to which background jobs delete expired values on one machine.
+"""The time up to which background jobs delete expired values.
 
 The cluster time follows a step at once if it happened while the nodes were stopped, or if nodes
 that count as separate hosts share the stepped clock. That hides values, which is reversible.
 
 Invariant: the deletion clock follows such a step only after it has lasted. Its offsets are from the
 machine's uptime, including sleep, so they stay valid across restarts until the machine reboots.
-A long downtime then counts as a step at the boot, because a wrong hardware clock looks the same.
+The downtime then counts as a step at the boot, because a wrong hardware clock looks the same.
+Every node has this clock, since containers of one machine cannot be told from separate hosts.
 
 See design/records.md#cluster-time.
 """
@@ -17,8 +18,8 @@ JUMP_MS_MIN: Final = 10_000
 earlier; lowering it delays deletion after routine corrections."""
 SAVE_INTERVAL_MS: Final = 600_000
 """How often the time is saved for the next boot. A downtime seems longer by up to this much."""
-DOWNTIME_MS_MIN: Final = 1_800_000
-"""Like JUMP_MS_MIN, across a reboot. It is below the hour of a wrong time zone."""
+LONG_DOWNTIME_MS: Final = 1_800_000
+"""A shorter downtime delays deletion without a warning. It is below a wrong time zone's hour."""
 _NOISE_MS: Final = 1000
 
 
@@ -32,7 +33,7 @@ class DeletionClock(NamedTuple):
     def start(offset_ms: int, uptime_ms: int, saved_ms: int, delay_ms: int) -> DeletionClock:
         """Return the first clock of a boot. `saved_ms` is the time in the previous boot, or 0."""
         downtime_ms = offset_ms - saved_ms
-        if saved_ms and downtime_ms >= DOWNTIME_MS_MIN and uptime_ms < delay_ms:
+        if saved_ms and downtime_ms >= JUMP_MS_MIN and uptime_ms < delay_ms:
             return DeletionClock(saved_ms, downtime_ms, delay_ms)
         return DeletionClock(offset_ms)
 

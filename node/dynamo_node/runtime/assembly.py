@@ -63,7 +63,12 @@ from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.changed_settings import SettingsCheck
-from dynamo_node.runtime.directory import CannotStart, identify_host_boot, identify_place
+from dynamo_node.runtime.directory import (
+    CannotStart,
+    identify_host_boot,
+    identify_kernel_boot,
+    identify_place,
+)
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.peering import keep_linked
@@ -254,7 +259,7 @@ async def _open_core(
         )
         quarantined = list_stores(Path(me.data)) if me.data else []
         core.guard_against_rollback(this_boot, has_quarantined_store=bool(quarantined))
-        core.guard_against_clock_steps(identify_host_boot())
+        core.guard_against_clock_steps(identify_kernel_boot())
         core.transactions.rules = catalog_rules
         return store, this_boot, core, roster
     except BaseException:

@@ -38,4 +38,4 @@ class ClockLog:
             log.info("the system clock agrees with the cluster time")
 
     def _is_deletion_delayed(self) -> bool:
-        return self._clock.deletion is not None and self._clock.deletion.pending_ms > 0
+        return self._clock.measure_suspect_jump_ms() > 0

@@ -109,19 +109,24 @@ def identify_place(address: str, directory: Path) -> str:
     return sha256(repr((address, os.path.realpath(directory), inode)).encode()).hexdigest()[:16]
 
 
+def identify_kernel_boot() -> str:
+    """Return an id that lasts until the machine restarts, also in containers; empty if unknown."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text()
+    except OSError:
+        return ""
+
+
 def identify_host_boot() -> str:
     """Return a digest that lasts until the machine or container restarts; empty if unknown.
 
     A running copy with the original's address has another kernel, or another network namespace.
     """
     try:
-        parts = (
-            Path("/proc/sys/kernel/random/boot_id").read_text(),
-            os.readlink("/proc/self/ns/net"),
-        )
+        parts = identify_kernel_boot(), os.readlink("/proc/self/ns/net")
     except OSError:
         return ""
-    return sha256(repr(parts).encode()).hexdigest()[:16]
+    return sha256(repr(parts).encode()).hexdigest()[:16] if parts[0] else ""
 
 
 def cluster_id(directory: Path, configured: str = LOCAL_ID) -> str:

@@ -213,7 +213,7 @@ def test_a_wrong_clock_after_a_reboot_destroys_nothing(nodes, correct) -> None:
 @pytest.mark.parametrize(
     ("boots", "wait_ms"),
     [
-        pytest.param([(120_000, 1000)], 0, id="a short downtime"),
+        pytest.param([(120_000, 1000)], HOLD_MS, id="a short downtime"),
         pytest.param([(NIGHT_MS, 1000)], HOLD_MS, id="the time lasts"),
         pytest.param([(NIGHT_MS, HOLD_MS)], 0, id="opened long after the boot"),
         pytest.param([(NIGHT_MS, 1000), (2 * NIGHT_MS, 1000)], 0, id="a short run per boot"),
@@ -235,7 +235,23 @@ def test_a_long_run_before_a_reboot_does_not_count_as_downtime() -> None:
     laptop.write(b"k", 60_000)
     laptop.reboot(120_000)
     laptop.pass_ms(3000)
-    assert laptop.count_deleted() == 2
+    assert laptop.cores["n1"].clock.deletion.pending_ms < 180_000
+    assert "deletion_behind_ms" not in laptop.cores["n1"].clock.status()
+
+
+@pytest.mark.parametrize("falsify", [Laptop.step, Laptop.restart, Laptop.reboot])
+def test_containers_of_one_machine_destroy_nothing_by_a_wrong_clock(falsify, monkeypatch) -> None:
+    monkeypatch.setattr("dynamo.kernel.node_core.is_local_cluster", lambda addresses: False)
+    laptop = Laptop(3, host="")
+    laptop.write(b"k", 300_000)
+    falsify(laptop, 600_000)
+    laptop.pass_ms(HOLD_MS // 2)
+    assert laptop.count_live(b"k") == 0
+    is_reported = "deletion_behind_ms" in laptop.cores["n1"].clock.status()
+    assert is_reported == (falsify is not Laptop.reboot)
+    laptop.step(0)
+    laptop.pass_ms(HOLD_MS + 3000)
+    assert laptop.count_live(b"k") == 9
 
 
 def test_a_rollback_during_the_hold_shortens_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
