@@ -94,6 +94,12 @@ class RegionVisits:
             self._wrote_s[slot] = max(at_s, self._wrote_s.get(slot, 0.0))
 
 
+def covers_other_regions(table: TableConfig, at_s: float, has_arrived: HasArrived) -> bool:
+    """Return whether the serving region has every write that another acknowledged by this time."""
+    here, others = _split_slots(table)
+    return all(has_arrived(here, slot, _to_ms(at_s)) for slot in others)
+
+
 def check_time(value: object) -> float:
     """Return a time of a token. Raises ValueError."""
     if type(value) is not float or not 0 <= value < 1 << 50:

@@ -2,13 +2,16 @@
 
 Invariant: an addition is one sloppy write that depends on no read. A removal is a strict write, so
 every later read of R owners sees it, and a merge copies no line that was removed before it began.
+With regions, a merge first waits for the watermarks of the others.
 """
 
+import asyncio
 import os
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from dynamo.errors import DynamoError, InvalidRequest, ValueTooLarge
+from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, ValueTooLarge
+from dynamo.records.session_regions import covers_other_regions
 from dynamo.util.builtin_types import is_integer
 from dynamo_client.codecs import MSGPACK
 from dynamo_client.commerce.cart_document import add_delta, compact, decode_parts, needs_compaction
@@ -35,6 +38,13 @@ from dynamo_client.table import Table
 
 PRODUCT_BYTES_MAX = 128
 """With longer product ids, a full cart would not fit into one write."""
+REGIONS_WAIT_MS = 5000
+"""How long a merge waits for other regions, or the connection's timeout if that is longer."""
+_POLL_S = 0.05
+_REGION_BEHIND = Failure(
+    Code.QUORUM_NOT_REACHED,
+    "another region's changes of the cart may not have arrived, so nothing was merged; retry",
+)
 _SETTINGS = {"conflict_rule": "crdt", "pr": 0, "ttl": "30d"}
 
 
@@ -129,11 +139,15 @@ class Carts:
     async def merge(self, id: str, *, into: str) -> Cart:
         """Move a guest's lines to another cart, and return that. After an error, repeat the call.
 
+        With regions, this waits about a second for the changes that were made in the others, and
+        raises Unavailable while one of them is cut off.
+
         `id`: the id of the cart to empty.
         `into`: the id of the cart that gains its lines.
         """
         if id == into:
             raise InvalidRequest(f"cannot merge the cart {id!r:.100} into itself")
+        await self._wait_for_other_regions()
         strict, now_ms = await self._open(strict=True)
         sloppy, _ = await self._open(strict=False)
         guest = await _read(strict, id)
@@ -146,6 +160,16 @@ class Carts:
             moved = CartState({}, dict.fromkeys(guest.state.edits, now_ms))
             await _write(strict, id, moved, guest, now_ms)
         return show_cart(into, both, is_partial=target.is_partial)
+
+    async def _wait_for_other_regions(self) -> None:
+        db, config = await self._table.open()
+        router, began_s = db._require_router(), db.time_ms() / 1000
+        deadline_ms = router.calls.now_ms() + max(db._timeout_ms, REGIONS_WAIT_MS)
+        while not covers_other_regions(config, began_s, router.regions.has_arrived):
+            if router.calls.now_ms() >= deadline_ms:
+                raise _REGION_BEHIND.error()
+            await asyncio.sleep(_POLL_S)
+            _, config = await self._table.open()  # the client may have changed its region
 
     async def _open(self, *, strict: bool) -> tuple[Table[Any], int]:
         """Return the table and the cluster time."""

@@ -29,13 +29,32 @@ def test_isolated_regions_change_one_cart() -> None:
             await carts.add("ann", "tea", request_id="retried in the other region")
         await here.set_quantity("ann", "mug", 0, seen=await here.get("ann"))
         await there.add("guest", "mug", 3)
-        await there.merge("guest", into="ann")
+        with pytest.raises(Unavailable):
+            await there.merge("guest", into="ann")
         await there.set_quantity("ann", "pot", 2, seen=await there.get("ann"))
         heal()
+        await simulation.passing(SHIPPED_MS)
+        await there.merge("guest", into="ann")
         await simulation.passing(SHIPPED_MS)
         for carts in here, there:
             assert (await carts.get("ann")).lines == {"mug": 3, "pot": 2, "tea": 1}
             assert (await carts.get("guest")).lines == {}
+
+    RegionSimulation(shape=TWO_REGIONS).run(scenario)
+
+
+@pytest.mark.parametrize("is_node_down", [False, True])
+def test_a_merge_follows_the_latest_changes_of_another_region(is_node_down: bool) -> None:
+    async def scenario(simulation: RegionSimulation, eu: Database) -> None:
+        here = eu.carts(regions=BOTH)
+        await here.add("guest", "mug")
+        there = (await simulation.connect_in("us")).carts()
+        if is_node_down:
+            simulation.cluster.machines["eu3"].kill()
+        await simulation.passing(SHIPPED_MS)
+        await here.set_quantity("guest", "mug", 0, seen=await here.get("guest"))
+        await here.add("guest", "tea")
+        assert (await there.merge("guest", into="ann")).lines == {"tea": 1}
 
     RegionSimulation(shape=TWO_REGIONS).run(scenario)
 
