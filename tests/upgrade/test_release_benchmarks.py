@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from plugins.stages import RELEASE
 from processes.cluster_process import run
-from processes.past_releases import RELEASES
 
 from dynamo_bench.cli import main
 from dynamo_bench.harness.cluster import Cluster
@@ -55,9 +54,8 @@ def test_a_light_load_is_compared(
         assert row["ratio"] == pytest.approx(row["cores"] / row["release_cores"])
 
 
-@pytest.mark.parametrize("release", RELEASES)
-async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Path) -> None:
-    python = build_python_command(extract_release(release, tmp_path, Path(__file__).parents[2]))
+async def test_the_nodes_of_the_last_release_can_be_tuned(tmp_path: Path) -> None:
+    python = build_python_command(extract_release(RELEASE, tmp_path, Path(__file__).parents[2]))
     program = str(Path(sys.executable).with_name("dynamo-bench"))
     async with Cluster(tmp_path, python=python) as cluster:
 
@@ -72,6 +70,5 @@ async def test_the_nodes_of_each_release_can_be_tuned(release: str, tmp_path: Pa
         assert (await bench("run", *options))["operations"] > 0
         advice = await bench("tune", "--trial", "--seconds", "2", "--rate", "300")
         assert advice["proposed"]["modelled"]["write_p50_ms"] > 0
-        reports_load = release not in ("3d7d69b", "1f54060", "6a54a96")
-        assert advice["load"]["source"].startswith("Measured" if reports_load else "Assumed")
+        assert advice["load"]["source"].startswith("Measured")
         assert len((await bench("predict", "--trials", "1000"))["cells"]) == 9

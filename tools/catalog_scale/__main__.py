@@ -23,10 +23,10 @@ from scale_shop import MeasuredShop
 
 from dynamo_bench.harness.cluster import PYTHON
 from dynamo_bench.harness.machine import machine_facts
-from dynamo_bench.harness.releases import open_release
+from dynamo_bench.harness.releases import SLOWDOWN_MAX, open_release
 from dynamo_bench.shop.process import ShopProcess
 
-IMPORT_GOAL, GROWTH_GOAL = 0.2, 2.0
+GROWTH_GOAL = 2.0
 
 
 def show(name: str, figures: Any) -> None:
@@ -53,7 +53,7 @@ def compare_imports(release: dict[str, float], ours: dict[str, float]) -> bool:
         *(f"{each['timers_left']:8,}" for each in (release, ours)),
     )
     name = "import until settled, CPU s above idle"
-    is_met = compare(name, release["net_cpu_s"], ours["net_cpu_s"], IMPORT_GOAL)
+    is_met = compare(name, release["net_cpu_s"], ours["net_cpu_s"], SLOWDOWN_MAX)
     return is_met and not ours["timers_left"]
 
 
@@ -121,7 +121,7 @@ async def measure_import_and_search(options: argparse.Namespace, scratch: Path) 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--products", type=int, nargs=2, default=(20_000, 200_000), metavar="N")
-    parser.add_argument("--release", default="40745a7", help="a git revision; '' skips it")
+    parser.add_argument("--release", default="06d3289", help="a git revision; '' skips it")
     parser.add_argument("--idle-seconds", type=float, default=30)
     parser.add_argument("--quick", type=int, metavar="N", help="only import and search N products")
     options = parser.parse_args()

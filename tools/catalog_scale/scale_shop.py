@@ -62,7 +62,7 @@ class MeasuredShop:
         """Like `grow`, and also count the timers, events and flushes that the import defers.
 
         `net_cpu_s` is `settled_cpu_s` less what the shop would have used without the import.
-        Both lack the work of `timers_left`: release 0.5.0 fires only a few hundred in each poll.
+        Both lack the work of `timers_left`.
         """
         await _wait_until(self._is_quiet)
         idle_share = await self.measure_idle(idle_s) / 100

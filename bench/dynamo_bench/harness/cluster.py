@@ -64,7 +64,7 @@ class Cluster:
         self._port = free_base_port(nodes=self._nodes)
         try:
             if self._dynamodb_port is not None:
-                # `up --dynamodb-port` encrypts a new cluster, unlike releases and the other stores.
+                # `up --dynamodb-port` encrypts a new cluster, unlike the other stores.
                 await self._run_up([])
                 await self.stop()
             await self.start()

@@ -282,7 +282,7 @@ class Daemon:
         return self.is_up and await self._http("/health") is not None
 
     async def refuses_writes(self) -> bool:
-        return (await self.metrics()).get("dynamo_refusing") == 1
+        return (await self.metrics()).get("dynamo_writes_blocked") == 1
 
     async def hints(self) -> int | None:
         stored = (await self.metrics()).get("dynamo_hints")

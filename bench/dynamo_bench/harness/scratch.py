@@ -27,7 +27,6 @@ import uvloop
 
 from dynamo.model.ignored_settings import drop_ignored
 from dynamo.model.system_tables import ITEMS_PREFIX
-from dynamo.protocol import V_PARTIAL_READS
 from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.tables import TableTemplate
@@ -156,8 +155,6 @@ async def _create(db: Database, table: TableTemplate) -> None:
     try:
         if table.spec is None:
             settings = drop_ignored(table.list_settings())
-            if await db.active_protocol() >= V_PARTIAL_READS:
-                settings.setdefault("pr", None)  # or the copy would get the default of new tables
             await db.create_table(table.name, timeout_ms=CHANGE_TIMEOUT_MS, **settings)
         else:
             await _create_transactional(db, table)

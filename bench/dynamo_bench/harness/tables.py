@@ -27,12 +27,6 @@ class TableTemplate(NamedTuple):
         """Return the arguments of `create_table`."""
         settings = get_effective_settings(self.config)
         unused = ["n"] if self.config.regions else ["regions", "quorum"]
-        if self.config.compression == "none":  # release 0.1.0 refuses the setting
-            unused.append("compression")
-        if self.config.codec is None:  # and 0.3.0 this one
-            unused.append("codec")
-        if self.config.effective_pr is None:  # and 0.9.0 this one
-            unused.append("pr")
         return {
             name: each for name, each in settings.items() if name not in ("name", "id", *unused)
         }

@@ -32,7 +32,7 @@ class Scenario:
     def __init__(self, cluster: Deployment, seed: int, *, is_upgraded: bool) -> None:
         self.cluster, self._seed = cluster, seed
         self.is_upgraded = is_upgraded
-        """False while the nodes run an earlier release."""
+        """False while the nodes run the last release."""
         self.tables: dict[str, TableLoad] = {}
         self.owners: dict[str, TableClient] = {}
         """The clients that create and drop the tables."""

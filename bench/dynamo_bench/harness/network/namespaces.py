@@ -22,7 +22,7 @@ HOST_OCTET = 254
 COMMAND_S = 10.0
 CLONE_NEWNET = 0x40000000
 TRUST_NETWORK = ("env", "DYNAMO_NODE_ALLOW_UNAUTHENTICATED=1")
-"""Only this machine reaches the namespaces. Earlier releases would refuse the option."""
+"""Only this machine reaches the namespaces."""
 
 PROXY_ONLY_FAULTS = ("slow",)
 """Faults that need a proxy."""

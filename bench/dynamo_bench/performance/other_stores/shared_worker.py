@@ -1,4 +1,4 @@
-"""One worker of the shared store's benchmark. It also runs on the code of earlier releases."""
+"""One worker of the shared store's benchmark. It also runs on the code of the last release."""
 
 import asyncio
 import json

@@ -184,9 +184,7 @@ def rank_quorums(
             return choice
         is_own = choice[:3] == (now.n, now.r, now.w) and live.exists and not requirements.stale
         usual = choice._replace(sloppy=now.sloppy) if is_own else choice
-        options = [usual, choice._replace(sloppy=True)]
-        if live.supports_pr:
-            options.append(choice._replace(sloppy=True, pr=1))
+        options = [usual, choice._replace(sloppy=True), choice._replace(sloppy=True, pr=1)]
         tolerance = requirements.tolerance
         chosen = next((each for each in options if tolerance and not check(each, tolerance)), usual)
         return chosen._replace(pr=_apply(now, chosen).effective_pr)

@@ -10,11 +10,9 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo.config import ConfigError, ConflictRule, TableConfig
-from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.messages.security import POLICY_RESPONSE, WHO_AM_I
 from dynamo.model.pr import with_default_pr
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import V_PARTIAL_READS
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -42,10 +40,6 @@ class LiveCluster(NamedTuple):
     """From this client to each reachable node of its region."""
     region: str
 
-    @property
-    def supports_pr(self) -> bool:
-        return _supports_pr(self.report)
-
     def count_samples(self) -> tuple[int, int]:
         """Return how many measurements the model's read and write latencies rest on.
 
@@ -67,7 +61,7 @@ async def observe(db: Database, name: str, *, strong: bool) -> LiveCluster:
     report, region = await fetch_delays(db), db.region or ""
     pages = read_pages(report)
     near = [node for node in pages if report.region_of(node) == region]
-    round_trips_ms = await _probe(db, report, near)
+    round_trips_ms = await _probe(db, near)
     if table is None or (strong and not table.config.is_strong):
         planned = _plan_table(report, name, region, strong=strong)
         return LiveCluster(report, pages, planned, False, round_trips_ms, region)
@@ -84,28 +78,19 @@ def _plan_table(report: ClusterReport, name: str, region: str, *, strong: bool) 
         config = TableConfig(name, id, n, n // 2 + 1, n // 2 + 1, rule, regions=regions)
     except ConfigError as error:
         raise CannotMeasure(str(error)) from None
-    return TableTemplate(name, with_default_pr(config) if _supports_pr(report) else config)
+    return TableTemplate(name, with_default_pr(config))
 
 
-def _supports_pr(report: ClusterReport) -> bool:
-    return all(status.protocol.active >= V_PARTIAL_READS for _, status in report.statuses())
-
-
-async def _probe(
-    db: Database, report: ClusterReport, nodes: Sequence[str]
-) -> dict[str, list[float]]:
+async def _probe(db: Database, nodes: Sequence[str]) -> dict[str, list[float]]:
     """Time a request that needs no grant and no disk."""
     taken: dict[str, list[float]] = {}
     clock, begin_s, random = time.monotonic, time.monotonic(), Random(1)
 
     async def probe(node: str) -> None:
-        is_old = report.nodes[node].host is None  # release 0.1.0 has no WhoAmI
-        kinds = (TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE) if is_old else (WHO_AM_I, POLICY_RESPONSE)
-
         async def ask(_: float) -> None:
             began_s = clock()
             with suppress(Unavailable):
-                await db.ask(NodeId(node), *kinds)
+                await db.ask(NodeId(node), WHO_AM_I, POLICY_RESPONSE)
                 taken.setdefault(node, []).append((clock() - began_s) * 1000)
 
         planned = islice(arrivals(random, PROBES_PER_S / len(nodes), PROBE_S_MAX), PROBES)

@@ -97,9 +97,8 @@ def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[
         cause = ", because fallback nodes are outside the overlap" if has_overlap(table) else ""
         yield (
             f"A read can miss a write{cause}. The staleness is an estimate. {scope} It does not "
-            "hold with a replica that becomes slow, in the first second of a partition, for a "
-            "client that reaches no current owner, or during a catch-up with clients or nodes "
-            f"before {'0.7.0' if has_overlap(table) else '0.5.0'}."
+            "hold with a replica that becomes slow, in the first second of a partition, or for a "
+            "client that reaches no current owner."
         )
     if len(table.regions) > 1 and not table.is_global:
         yield "That applies within a region. Writes from other regions arrive after their lag."

@@ -9,7 +9,7 @@ from math import ceil, inf
 from dynamo.model.types import PartitionId
 from dynamo.model.workers import node_of
 from dynamo.toolkit.health.findings import ClusterReport
-from dynamo.toolkit.health.reports import Ask, Diagnostics, NodeReport, fetch_report
+from dynamo.toolkit.health.reports import fetch_report
 from dynamo.toolkit.health.workers import merge_reports
 from dynamo.toolkit.staleness import histograms
 from dynamo.toolkit.staleness.histograms import Histograms, TooFewSamples, build_cluster_model
@@ -17,15 +17,11 @@ from dynamo.toolkit.staleness.regions import RegionalModel
 from dynamo.toolkit.staleness.store import ClusterModel
 from dynamo.util.addresses import format_address
 from dynamo_bench.harness.cluster import CannotMeasure
-from dynamo_bench.harness.http import fetch_page, parse_samples
 from dynamo_client import Database, connect
 
 STATUS_TIMEOUT_MS = 3000
-SCRAPE_ATTEMPTS = 3
 OWN_SAMPLES_MIN = 10
 """With so many samples a link shows its own distance, which the pooled ones would hide."""
-LINK_BUCKET = "dynamo_link_journey_seconds_bucket"
-OPERATION_BUCKET = "dynamo_operation_seconds_bucket"
 
 Pages = dict[str, Histograms]
 """The histograms of each reachable node."""
@@ -66,7 +62,10 @@ async def fetch_delays(db: Database) -> ClusterReport:
     view = db.view()
     names = [name for name in view.rings.members if name in view.addresses]
     reports = await asyncio.gather(
-        *(_fetch_member(partial(db.ask, at), *view.addresses[at]) for at in names)
+        *(
+            fetch_report(partial(db.ask, at), format_address(*view.addresses[at]), with_delays=True)
+            for at in names
+        )
     )
     nodes = {str(name): report for name, report in zip(names, reports, strict=True)}
     addresses = {str(name): view.addresses[name][0] for name in names}
@@ -160,29 +159,6 @@ def subtract_histograms(before: Histograms, after: Histograms) -> Histograms:
         }
         for peer, buckets in after.items()
     }
-
-
-async def _fetch_member(ask: Ask, host: str, port: int) -> NodeReport:
-    """Release 0.1.0 has its delays only in its metrics, and has no TLS."""
-    report = await fetch_report(ask, format_address(host, port), with_delays=True)
-    if not report.is_reachable or report.host is not None:
-        return report
-    for _ in range(SCRAPE_ATTEMPTS):
-        if (text := await fetch_page(host, report.status.metrics_port, "/metrics")) is not None:
-            return report._replace(diagnostics=_parse_delays(text))
-    address = format_address(host, report.status.metrics_port)
-    raise CannotMeasure(f"a node of release 0.1.0 serves no metrics at {address}; open that port")
-
-
-def _parse_delays(metrics: str) -> Diagnostics:
-    delays: dict[str, list[tuple[float | None, int]]] = {}
-    for sample in parse_samples(metrics, lambda at: LINK_BUCKET in at or '"replica_put"' in at):
-        labels = sample.labels
-        is_stored = sample.name == OPERATION_BUCKET and labels["outcome"] == "ok"
-        if is_stored or sample.name == LINK_BUCKET:
-            bound_ms = None if (bound := float(labels["le"])) == inf else bound * 1000
-            delays.setdefault(labels.get("peer", ""), []).append((bound_ms, int(sample.value)))
-    return Diagnostics(delays={peer: tuple(buckets) for peer, buckets in delays.items()})
 
 
 def _add(parts: Iterable[Mapping[float, float]]) -> dict[float, float]:

@@ -20,7 +20,7 @@ from dynamo_client import AccessDenied, Database, DynamoError
 
 DELETES_AT_ONCE = 64
 _IN_PLACE_KEY = re.compile(rb"(item|thread)[0-9]+")
-"""What `--in-place` and releases before 0.4.0 leave behind."""
+"""What `--in-place` leaves behind."""
 
 
 @asynccontextmanager

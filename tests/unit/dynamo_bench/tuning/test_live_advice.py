@@ -24,7 +24,7 @@ from dynamo.model.system_tables import SHARED
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
 from dynamo.operations.load.summary import summarize_staleness
-from dynamo.protocol import PROTOCOL_17, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
 from dynamo.ring.regions import plan_regions
@@ -88,7 +88,6 @@ def build_live(
     regions: str = "",
     workers: int = 1,
     down: str = "",
-    protocol: int = PROTOCOL_MAX,
 ) -> LiveCluster:
     """Each letter describes one node. Links and disks take 1 ms, and node i is i ms away."""
     names = [NodeId(f"n{at + 1}") for at in range(len(zones))]
@@ -106,7 +105,7 @@ def build_live(
         ring = plan_regions(members, groups, 32).ring
         stored = [place_table(None, table, slots, "") for table in tables]
     delays = dict.fromkeys(["", *(each.node for each in members)], ONE_MS)
-    status = NodeStatus("serving", protocol=Versions(protocol, protocol))
+    status = NodeStatus("serving", protocol=Versions(PROTOCOL_MAX, PROTOCOL_MAX))
     up = NodeReport("h:1", status, Diagnostics(HostFacts(), delays=delays))
     reports = {str(m.node): NodeReport("h:1") if node_of(m.node) == down else up for m in members}
     report = merge_reports(ClusterReport(Rings(ring), stored, reports))
@@ -155,22 +154,13 @@ def test_surviving_a_zone_depends_on_the_zones(zones: str, expected: str | None)
     assert expected is None or comparison.format_settings(best.config).endswith(expected)
 
 
-@pytest.mark.parametrize(
-    ("pr", "protocol", "expected"),
-    [
-        (None, PROTOCOL_17, None),
-        (None, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=1"),
-        (2, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=1"),
-        (0, PROTOCOL_MAX, "n=3 r=2 w=3 sloppy=true pr=0"),
-    ],
-)
-def test_pr_is_lowered_only_as_far_as_survival_needs(
-    pr: int | None, protocol: int, expected: str | None
-) -> None:
-    live = build_live("abcde", replace(CART, pr=pr), protocol=protocol)
+@pytest.mark.parametrize(("pr", "expected"), [(None, 1), (2, 1), (0, 0)])
+def test_pr_is_lowered_only_as_far_as_survival_needs(pr: int | None, expected: int) -> None:
+    live = build_live("abcde", replace(CART, pr=pr))
     ranking = rank_quorums(live, [3], survive(2, "node"), EVEN)
     (found,) = [each for each in ranking.candidates if each.choice[:3] == (3, 2, 3)]
-    assert (None if found.lacks else comparison.format_settings(found.config)) == expected
+    assert not found.lacks
+    assert comparison.format_settings(found.config) == f"n=3 r=2 w=3 sloppy=true pr={expected}"
     ranking = rank_quorums(live, [3], survive(1, "node"), EVEN)
     (found,) = [at for at in ranking.candidates if at.choice[1:3] == (2, 2) and at.config.sloppy]
     assert (found.config.pr, found.lacks) == (pr, ())

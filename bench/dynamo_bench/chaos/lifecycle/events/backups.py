@@ -48,9 +48,7 @@ async def take_backup(scenario: Scenario, *options: str) -> dict[str, Any]:
     if report["id"] in report["pruned"]:
         raise Violation(f"the backup {report['id']} was pruned as soon as it was taken")
     scenario.backups = [each for each in scenario.backups if each.id not in report["pruned"]]
-    # Earlier releases left the users out, and the applications cannot do without theirs.
-    if scenario.is_upgraded or scenario.cluster.secrets is None:
-        scenario.backups.append(Backup(report["id"], saved, tuple(scenario.revoked_keys)))
+    scenario.backups.append(Backup(report["id"], saved, tuple(scenario.revoked_keys)))
     return report
 
 

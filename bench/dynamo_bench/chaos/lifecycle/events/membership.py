@@ -19,8 +19,7 @@ async def grow(scenario: Scenario, rng: Random) -> str:
     joining = rng.sample(spare, 2 if len(cluster.members) == 1 else 1)
     await excuse_unreplicated_watches(scenario)
     await cluster.add(*joining)
-    if scenario.is_upgraded:
-        await cluster.wait_for_system_tables()
+    await cluster.wait_for_system_tables()
     return f"added {' and '.join(joining)}"
 
 

@@ -1,4 +1,4 @@
-"""A rolling upgrade from an earlier release, with a rollback of one node."""
+"""A rolling upgrade from the last release, with a rollback of one node."""
 
 from random import Random
 
