@@ -1,1 +1,1 @@
-"""Scenario configuration, execution, shrinking and the command line."""
+"""Scenario configuration, execution and shrinking."""

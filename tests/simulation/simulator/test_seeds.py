@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.testing.faults.disk import DiskFaults
 from dynamo.testing.faults.scheduler import KINDS
-from dynamo.testing.runner.runs import RunSummary, run_seed
+from dynamo.testing.runner.runs import run_seed
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo.testing.runner.swarm import draw_config
 
@@ -30,13 +30,12 @@ def draw_favouring(kind: str, seed: int) -> ScenarioConfig:
     "seed", [pytest.param(n, marks=[pytest.mark.long] * (n >= QUICK_SEEDS)) for n in range(SEEDS)]
 )
 def test_guarantees_hold(seed: int, record_property: Callable[[str, object], None]) -> None:
-    summary = RunSummary()
-    summary.add(result := run_seed(seed))
-    record_property("simulated faults", dict(summary.faults))
-    record_property("simulated operations", dict(summary.outcomes))
-    assert not summary.failed, "\n".join(summary.lines())
+    result = run_seed(seed)
+    record_property("simulated faults", dict.fromkeys(KINDS, 0) | result.faults)
+    record_property("simulated operations", dict(result.outcomes))
+    assert not result.violation
     assert result.operations >= OPERATIONS_MIN
-    assert summary.overlapping_min >= FAULTS_AT_ONCE_MIN
+    assert result.overlapping_max >= FAULTS_AT_ONCE_MIN
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from dynamo.testing.runner.cli import print_shortest
+from dynamo.testing.runner.shrink import format_transcript, shrink
 from scenarios.cluster_simulation.exercised import REQUIRED, REQUIRED_WITH_REGIONS
 from scenarios.cluster_simulation.processes import run_seeds
 from scenarios.cluster_simulation.seeds import (
@@ -40,10 +40,12 @@ def simulate(
     regions: Annotated[bool, typer.Option(help="Give each cluster two or three regions.")] = False,
     seed: Annotated[int | None, typer.Option(help="Run only this seed.")] = None,
     trace: Annotated[bool, typer.Option(help="With --seed, print every event.")] = False,
-    shrink: Annotated[bool, typer.Option(help="With --seed, minimize a failing run.")] = False,
+    shrinks: Annotated[
+        bool, typer.Option("--shrink", help="With --seed, minimize a failing run.")
+    ] = False,
 ) -> None:
     """Simulate clusters and their callers under faults, and check the guarantees."""
-    if seed is None and (trace or shrink):
+    if seed is None and (trace or shrinks):
         raise typer.BadParameter("--trace and --shrink need --seed")
     if seed is not None and (seeds or first or only or minutes < inf):
         raise typer.BadParameter("--seed excludes --seeds, --first, --minutes and --only")
@@ -53,7 +55,7 @@ def simulate(
         raise typer.BadParameter(f"--minutes must be positive, not {minutes}")
     if seed is not None:
         print(draw_setup(seed, regions).describe(), flush=True)
-        if shrink:
+        if shrinks:
             _shrink(draw_setup(seed, regions))
         first, seeds = seed, 1
 
@@ -89,12 +91,15 @@ def _follow(results: Iterator[Result], summary: Summary, regions: bool) -> None:
 
 
 def _shrink(setup: Setup) -> None:
+    """Minimize a failing run, print it and exit. Return if the run passes."""
     if setup.family is not Family.PLAIN:
         raise typer.BadParameter(
             f"a seed of the {setup.family} scenario cannot shrink; use --trace"
         )
     with setup.apply(Counter()):
-        print_shortest(setup.seed, setup.plan.cluster)
+        if (shrunk := shrink(setup.seed, setup.plan.cluster)) is not None:
+            print(*format_transcript(setup.seed, shrunk), sep="\n")
+            raise typer.Exit(1)
 
 
 if __name__ == "__main__":
