@@ -19,8 +19,8 @@ def report_expiry(found: bool, expiry_ms: int) -> datetime | None:
         raise NotFound("the item is missing or has expired, so it has no expiry")
     if not expiry_ms:
         raise InvalidRequest(
-            "the expiry did not come with this item, because this version was already replaced "
-            "or a node is older than 0.4.0; call table.expires_at(key)"
+            "the expiry did not come with this item, because this version was already replaced; "
+            "call table.expires_at(key)"
         )
     return to_datetime(expiry_ms)
 
@@ -75,7 +75,7 @@ class Item(Generic[V]):
     def expires_at(self) -> datetime | None:
         """When the last value expires, or None if it never does. Raises NotFound.
 
-        Raises InvalidRequest if the node that answered does not report expiry times.
+        Raises InvalidRequest for a version that was already replaced when it was reported.
         """
         return report_expiry(self.found, self._expiry_ms)
 

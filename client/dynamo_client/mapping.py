@@ -11,10 +11,9 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar, overload
 
 from dynamo.codecs.codec import MaybeV, V
-from dynamo.errors import Code, DynamoError, Failure, InvalidRequest, UnknownTable, ValueTooLarge
+from dynamo.errors import DynamoError, InvalidRequest, UnknownTable, ValueTooLarge
 from dynamo.messages.strong import Expire
 from dynamo.model.keys import partition_of_key
-from dynamo.model.update_results import KEEP
 from dynamo_client._requests.arguments import as_list
 from dynamo_client._requests.lock_wait import LOCK_WAIT_MS
 from dynamo_client._requests.ttl import Duration, Ttl, parse_ttl_ms
@@ -160,7 +159,7 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
         `key`: the key to change.
         `ttl`: the time from now: seconds, a duration such as `"15m"`, a timedelta or `"never"`.
         """
-        _parse_new_ttl_ms(ttl)  # a wrong one is refused even for a missing key
+        _check_new_ttl(ttl)  # a wrong one is refused even for a missing key
         found = await self._run_if_exists(
             lambda table: _expire(table.with_codec(RAW), key, ttl), check_key(key)
         )
@@ -366,10 +365,9 @@ def _split_keys(table: StrongTable, keys: list[str]) -> Iterator[list[str]]:
         yield storable[start : start + BATCH_ITEMS]
 
 
-def _parse_new_ttl_ms(ttl: Duration) -> int:
-    if not (ttl_ms := parse_ttl_ms(ttl)):
+def _check_new_ttl(ttl: Duration) -> None:
+    if not parse_ttl_ms(ttl):
         raise InvalidRequest('expire needs a ttl; pass "never" to remove the expiry')
-    return ttl_ms
 
 
 def _check_keys(keys: Iterable[str]) -> list[str]:
@@ -377,36 +375,15 @@ def _check_keys(keys: Iterable[str]) -> list[str]:
 
 
 async def _pop(table: StrongTable, key: str, default: Any) -> Any:
-    operations = table._operations
-    deadline_ms = operations.deadline_ms(table._timeout_ms)
-    item = await table.get(key)
-    if item and (removed := await table._pop(key, item, deadline_ms)) is not None:
-        return removed.get(default)
-    while item:  # before protocol 15
-        if (left_ms := operations.left_ms(deadline_ms)) <= 0:
-            problem = "the key kept changing before it could be deleted; raise timeout_ms"
-            raise Failure(Code.DEADLINE_EXCEEDED, problem).error()
-        try:
-            await table.delete(key, if_version=item.version, timeout_ms=left_ms)
-        except Conflict as conflict:
-            item = conflict.item
-        else:
-            return item.value
-    return default
+    deadline_ms = table._operations.deadline_ms(table._timeout_ms)
+    if item := await table.get(key):
+        item = await table._pop(key, item, deadline_ms)
+    return item.get(default)
 
 
 async def _expire(table: StrongTable[bytes], key: str, ttl: Duration) -> bool:
-    ttl_ms = _parse_new_ttl_ms(ttl)
-    if (found := await table._expire(key, ttl, Expire())) is not None:
-        return found
-    if not (item := await table.get(key)):
-        return False
-    # Before protocol 15: a touch only extends the expiry, but unlike a rewrite it never conflicts.
-    router = table._operations.router
-    is_extension = 0 < item._expiry_ms <= router.clock.wall_ms(router.calls.now_ms()) + ttl_ms
-    if is_extension and await table.touch(key, ttl=ttl):
-        return True
-    return (await table.update(key, lambda old: KEEP if old is None else old, ttl=ttl)).found
+    _check_new_ttl(ttl)
+    return bool(await table._expire(key, ttl, Expire()))
 
 
 async def _get_many(table: StrongTable, keys: list[str]) -> dict[str, Any]:

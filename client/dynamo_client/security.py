@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
-from dynamo.errors import Code, Failure, IncompatiblePeer, InvalidRequest, Unavailable
+from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.security import (
     AUDIT_PAGE,
     AUDIT_REQUEST,
@@ -25,7 +25,6 @@ from dynamo.messages.security import (
     PolicyResponse,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_USERS
 from dynamo.security.access_keys import RANDOM_BYTES, AccessKey
 from dynamo.security.audit.chain import LOGS, AuditEntry, Head, decode_entry, verify_log
 from dynamo.util.builtin_types import is_integer
@@ -356,9 +355,6 @@ class Security:
         raise error
 
     async def _ask(self, node: NodeId, kind: int, wanted: int, *body: object) -> Any:
-        peer = self._router.peer(node)
-        if peer is not None and peer.link is not None and peer.link.version < V_USERS:
-            raise IncompatiblePeer(f"{node} runs a release without users and roles; upgrade it")
         return await self._database.ask(node, kind, wanted, *body, timeout_ms=TIMEOUT_MS)
 
 

@@ -6,7 +6,6 @@
 Versions are never reused. A missing item has version 0.
 """
 
-import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
@@ -26,15 +25,13 @@ from dynamo.messages.strong import (
     Increment,
     StrongResponse,
 )
-from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, is_refused_by_old_node, validate_ttl
+from dynamo.messages.ttl import KEEP_MS, NOT_REPORTED, validate_ttl
 from dynamo.model.keys import item_key, parse_item_key
 from dynamo.model.ranges import KeyRange
 from dynamo.model.types import ItemKey, OperationId, TableId
 from dynamo.model.update_results import Delete, Keep, check_returned
-from dynamo.operations.backoff import Backoff
 from dynamo.operations.key_locks import KeyLock
 from dynamo.operations.strong_pages import resolve_with_expiries
-from dynamo.protocol import V_KEEP_EXPIRY
 from dynamo.records.record import operation_stamp
 from dynamo.records.restamping import may_restamp, restamp
 from dynamo.strong.increments import TTL_WITHOUT_CREATION
@@ -44,7 +41,6 @@ from dynamo.transactions.errors import PreconditionFailed
 from dynamo.util.builtin_types import is_integer
 from dynamo.util.tuples import new_tuple
 from dynamo_client._cluster.admission import SHED
-from dynamo_client._cluster.connections import JITTER
 from dynamo_client._requests.arguments import as_key, as_timeout_ms
 from dynamo_client._requests.batch.deletes import delete_in_parts, put_and_delete
 from dynamo_client._requests.batch.fan_out import check_count, check_size, gather_results
@@ -58,9 +54,7 @@ from dynamo_client._requests.codec_checks import begin_update
 from dynamo_client._requests.contention.contender import Contender
 from dynamo_client._requests.coordinated import CoordinatedCall, FirstAttempt
 from dynamo_client._requests.expiry import (
-    build_unread_error,
     read_register,
-    read_register_expiry,
 )
 from dynamo_client._requests.handles import REMOVED, ItemLocation, RangeSelection, TableHandle
 from dynamo_client._requests.increment_fallback import IncrementStep
@@ -81,7 +75,6 @@ from dynamo_client._requests.ttl import (
     Ttl,
     parse_reported_ms,
     parse_ttl_ms,
-    to_datetime,
 )
 from dynamo_client._requests.ttl_renewal import TtlRenewal
 from dynamo_client._runtime import lazy_types as lazy
@@ -102,13 +95,7 @@ APPLIED, CONFLICT = 1, 2
 """The verdicts in a response to a write."""
 AHEAD_MS_MAX = 1024
 """How far a write's timestamp is advanced, doubling from 1 ms, after WRITE_TOO_OLD."""
-PAUSE_MS_MIN, PAUSE_MS_MAX = 2.0, 64.0
-"""Bounds of the jittered exponential backoff between the reads of `expires_at`."""
 
-_KEEP_IF_SUPPORTED: Any = object()
-"""The `ttl` of an update that keeps the expiry. Nodes before protocol 12 clear the expiry."""
-_KEEP_NEEDS_UPGRADE = "ttl=`keep` on a strong table needs release 0.4.0; upgrade every node"
-_WINDOW_NEEDS_UPGRADE = "an increment with a TTL needs release 0.4.0; upgrade every node"
 
 _CONTENDED = "every attempt conflicted with another update of the item; raise timeout_ms"
 
@@ -330,21 +317,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        router, backoff = self._operations.router, Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)
-        stored_key = item_key(place.partition, place.table.id, place.key, place.sort_key)
-        while True:
-            _, version, expires_ms = await self._operations.get_register(place, deadline_ms)
-            expiry_ms = parse_reported_ms(expires_ms)
-            if version == NO_VALUE or expiry_ms:
-                return report_expiry(version != NO_VALUE, expiry_ms)
-            found = await read_register_expiry(
-                router, place.table, stored_key, version, deadline_ms
-            )
-            if found is not None:
-                return to_datetime(found)
-            if self._operations.left_ms(deadline_ms) <= backoff.pause_ms:
-                raise build_unread_error()
-            await asyncio.sleep(backoff.draw_s(JITTER))
+        _, version, expires_ms = await self._operations.get_register(place, deadline_ms)
+        return report_expiry(version != NO_VALUE, parse_reported_ms(expires_ms))
 
     async def touch(
         self,
@@ -403,7 +377,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if (response.verdict == APPLIED) == (response.payload is None):
             # The verdict is that of an earlier attempt, and the item has changed since.
             response = await self._touch(place, deadline_ms, ttl, None)
-        if response.verdict == APPLIED and response.payload is None:  # before protocol 15
+        if response.verdict == APPLIED and response.payload is None:  # that happened again
             return self._item(*await self._operations.get_register(place, deadline_ms))
         return self._parse_item(response)
 
@@ -503,8 +477,8 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        if ttl is None and not place.table.ttl_ms and self._may_keep_expiry(place):
-            ttl = _KEEP_IF_SUPPORTED
+        if ttl is None and not place.table.ttl_ms:
+            ttl = KEEP
         item_id = self._id, place.key, place.sort_key
         left_ms = self._operations.left_ms(deadline_ms)
         async with self._operations.key_locks.take(item_id, left_ms) as lock:
@@ -551,19 +525,18 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, STRONG, unsupported)
         increment = parse_increment(amount, minimum, maximum, create, choose_encoding(self.codec))
-        ttl, response = None if ttl == KEEP else ttl, None
+        ttl = None if ttl == KEEP else ttl
         if ttl_ms := parse_ttl_ms(ttl):
             if not create:
                 raise InvalidRequest(TTL_WITHOUT_CREATION)
             if failure := validate_ttl(ttl_ms):
                 raise failure.error()
         place, deadline_ms = self._prepare(key, sort_key, timeout_ms)
-        if increment.encoding != BY_CODEC:
-            request = STRONG_INCREMENT, (*increment, ttl_ms)
-            response = await send_receipted(self._operations, place, *request, deadline_ms)
-        if response is None:
+        if increment.encoding == BY_CODEC:
             verdict, number = await self._increment_by_update(place, increment, ttl, deadline_ms)
         else:
+            request = STRONG_INCREMENT, (*increment, ttl_ms)
+            response = await send_receipted(self._operations, place, *request, deadline_ms)
             verdict, number = response.verdict, response.version
         if verdict != APPLIED:
             raise build_refusal(verdict, number, increment, self.codec)
@@ -994,7 +967,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                     response = await calls.join(response)
             if type(response) is not StrongResponse:
                 write = RegisterWrite(place, expected, payload, ttl_ms)
-                response = await self._retry_write(write, ttl, operation, response, deadline_ms)
+                response = await self._retry_write(write, operation, response, deadline_ms)
             slots.release(operation)
         finally:
             if first is None:
@@ -1007,21 +980,16 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         return applied
 
     async def _retry_write(
-        self, write: RegisterWrite, ttl: Ttl, operation: OperationId, last: Any, deadline_ms: float
+        self, write: RegisterWrite, operation: OperationId, last: Any, deadline_ms: float
     ) -> Any:
         """Continue after a batch's `FirstAttempt`, or after a failure that a new id can avoid."""
         operations, (place, expected, payload, ttl_ms) = self._operations, write
-        ahead_ms = stamp_min = 0
+        ahead_ms = 0
         while (first := last if type(last) is FirstAttempt else None) or type(last) is Failure:
             if first is None:
-                if ttl_ms == KEEP_MS and is_refused_by_old_node(last):
-                    if ttl == KEEP:
-                        raise InvalidRequest(_KEEP_NEEDS_UPGRADE)
-                    ttl_ms = 0
-                elif may_restamp(last) and ahead_ms <= AHEAD_MS_MAX:
-                    ahead_ms, stamp_min = 2 * ahead_ms or 1, last.required_stamp
-                else:
+                if not may_restamp(last) or ahead_ms > AHEAD_MS_MAX:
                     raise write_error(last, place, operation)
+                ahead_ms, stamp_min = 2 * ahead_ms or 1, last.required_stamp
                 operation = operations.new_operation(ahead_ms)
                 operation = restamp(operation, stamp_min) if stamp_min else operation
                 self._latest_write = place, operation
@@ -1122,14 +1090,10 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         self, place: ItemLocation, increment: Increment, ttl: Ttl, deadline_ms: float
     ) -> tuple[int, int]:
         """Return the verdict and the number that a proposer would."""
-        if parse_ttl_ms(ttl) > 0 and not self._may_keep_expiry(place):
-            raise InvalidRequest(_WINDOW_NEEDS_UPGRADE)
         raw, step = self.with_codec(RAW), IncrementStep(increment, self.codec)
         while True:
             left_ms = max(self._operations.left_ms(deadline_ms), 1)
-            await raw.update(
-                place.key, step, sort_key=place.sort_key, timeout_ms=left_ms, ttl=_KEEP_IF_SUPPORTED
-            )
+            await raw.update(place.key, step, sort_key=place.sort_key, timeout_ms=left_ms, ttl=KEEP)
             try:
                 if step.first_payload is not None:
                     await raw._put(place, deadline_ms, step.first_payload, NO_VALUE, ttl)
@@ -1142,7 +1106,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
     ) -> tuple[int, bytes | None] | None:
         """Add to the integer inside a value (see AS_FIELD); return the sum and the current payload.
 
-        Return None if the nodes cannot do that, and have changed nothing. Raises NotFound.
+        Return None if that needs an update; nothing has changed. Raises NotFound.
         """
         if not is_int64(amount):
             return None
@@ -1150,24 +1114,18 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         place, deadline_ms = self._prepare(key, b"", None)
         request = STRONG_INCREMENT, (*field, 0)
         response = await send_receipted(self._operations, place, *request, deadline_ms)
-        if response is not None and response.verdict == Verdict.MISSING:
+        if response.verdict == Verdict.MISSING:
             raise build_refusal(response.verdict, 0, field, self.codec)
-        if response is None or response.verdict != APPLIED:
+        if response.verdict != APPLIED:
             return None
         return response.version, response.payload
 
     async def _pop(
         self, key: Key, read: StrongItem[V, MaybeV], deadline_ms: float
-    ) -> StrongItem[V, MaybeV] | None:
-        """Delete an item that was just `read`, and return it as it was at its deletion.
-
-        Return None if the nodes cannot do that, and have changed nothing.
-        """
-        operations, fields = self._operations, (read.version,)
-        place = operations.place(self._id, key, b"")
-        response = await send_receipted(operations, place, STRONG_POP, fields, deadline_ms)
-        if response is None or response.verdict == CONFLICT:  # a lookup has fenced the id
-            return None
+    ) -> StrongItem[V, MaybeV]:
+        """Delete an item that was just `read`, and return it as it was at its deletion."""
+        place = self._operations.place(self._id, key, b"")
+        response = await self._edit(place, STRONG_POP, (read.version,), deadline_ms)
         try:
             return read if response.version == read.version else self._parse_item(response)
         except CannotDecode as error:  # another writer replaced the value after the read
@@ -1178,14 +1136,23 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
     async def _expire(self, key: Key, ttl: Ttl, expire: Expire) -> bool | None:
         """Give an item a new expiry, and return whether it exists.
 
-        Return None if the nodes cannot do that or the header does not match; nothing has changed.
+        Return None if the header does not match; nothing has changed.
         """
         place, deadline_ms = self._prepare(key, b"", None)
         fields = *expire, parse_ttl_ms(ttl)
-        response = await send_receipted(self._operations, place, STRONG_EXPIRE, fields, deadline_ms)
-        if response is None or response.verdict not in (APPLIED, Verdict.MISSING):
+        response = await self._edit(place, STRONG_EXPIRE, fields, deadline_ms)
+        if response.verdict not in (APPLIED, Verdict.MISSING):
             return None
         return response.verdict == APPLIED
+
+    async def _edit(
+        self, place: ItemLocation, kind: int, fields: tuple[object, ...], deadline_ms: float
+    ) -> StrongResponse:
+        """Send a pop or an expire, and again with a new id if a lookup has fenced the last one."""
+        while True:
+            response = await send_receipted(self._operations, place, kind, fields, deadline_ms)
+            if response.verdict != CONFLICT:
+                return response
 
     async def _resolve_latest_write(self) -> int:
         """Return the version that this object's latest write made, or 0 if it never will."""
@@ -1202,14 +1169,14 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         router, expiry_ms = self._operations.router, item._expiry_ms
         renewal = TtlRenewal(router, self._id)
         if renewal.would_shorten(expiry_ms):
-            return _KEEP_IF_SUPPORTED
+            return KEEP
         if not renewal.may_be_own(expiry_ms):
             return None
         key = item_key(place.partition, place.table.id, place.key, place.sort_key)
         until_ms = router.calls.now_ms() + self._operations.left_ms(deadline_ms)
         register = await read_register(router, place.table, key, item.version, expiry_ms, until_ms)
         if register is None:  # the item has changed, so the write will meet a conflict
-            return _KEEP_IF_SUPPORTED
+            return KEEP
         stamp = max((operation_stamp(id) for id, _ in list_puts(register)), default=0)
         # A caller's touch or increment replaces the receipt of its put, and has a later stamp.
         known = stamp or register.newest_stamp
@@ -1220,12 +1187,7 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
                 f"this item of {self.name} may have a TTL of its own, but does not show when it "
                 f'was set; pass ttl="keep", or ttl="{place.table.ttl}" to renew it'
             )
-        return _KEEP_IF_SUPPORTED
-
-    def _may_keep_expiry(self, place: ItemLocation) -> bool:
-        """Return False if an owner is known to refuse it, which saves the refused request."""
-        owners = self._operations.router.owners(place.partition, place.table.serving)
-        return all(peer.link is None or peer.link.version >= V_KEEP_EXPIRY for peer in owners)
+        return KEEP
 
     def _parse_item(self, response: StrongResponse) -> StrongItem:
         return self._item(response.payload, response.version, response.expires_ms)
@@ -1270,7 +1232,7 @@ def _decode_item(codec: Codec, payload: bytes | None, version: int, expires_ms: 
 
 
 def _encode_ttl(ttl: object) -> int:
-    return KEEP_MS if ttl is _KEEP_IF_SUPPORTED or ttl == KEEP else parse_ttl_ms(ttl)
+    return KEEP_MS if ttl == KEEP else parse_ttl_ms(ttl)
 
 
 def _as_write(fields: object) -> StrongWrite:

@@ -19,7 +19,6 @@ EXTENDED_TYPES: Final[dict[str, type]] = {
     "uuid": UUID,
     "boolean": bool,
 }
-"""They need protocol 13."""
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 

@@ -17,7 +17,6 @@ from dynamo.transactions.dynamodb import catalog_rules, jobs
 from dynamo.transactions.dynamodb.definition import is_definition
 from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import (
-    COMMITS,
     ItemLocation,
     OpenTable,
     TableRef,
@@ -57,7 +56,11 @@ from dynamo.transactions.storage.port import SUPERSEDED
 from dynamo.transactions.upkeep.backfill import read_progress, wait_for_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.residency import describe_regions
-from dynamo.transactions.upkeep.sweep import PAGE_ITEMS, backfill, sweep_items, sweep_rows
+from dynamo.transactions.upkeep.sweep import (
+    PAGE_ITEMS,
+    backfill,
+    sweep_table,
+)
 from dynamo.transactions.values import LogPage, Record, Update, Written
 
 ACTIONS_MAX = 100
@@ -330,7 +333,7 @@ class EngineTables:
         store = self.engine.store
 
         def check_rules(info: TableInfo) -> None:
-            """Nodes of release 0.3.0 would not, and a refused drop need not sweep the table."""
+            """The nodes check them too, but a refused drop need not sweep the table."""
             if check is not None:
                 check(info)
             if layout.name_items(name) not in store.list_restoring():
@@ -368,12 +371,7 @@ class EngineTables:
 
     @_repeat_after_rewind
     async def sweep(self, name: str) -> None:
-        engine, ref = self.engine, TableRef(name)
-        await backfill(engine, ref)
-        await sweep_items(engine, COMMITS)
-        await sweep_items(engine, ref)
-        if rows := await engine.store.find_table(layout.name_rows(name)):
-            await sweep_rows(engine, ref, rows)
+        await sweep_table(self.engine, TableRef(name))
 
     async def _list_open_jobs(self) -> list[Any]:
         """Return the records of the gateways' unfinished jobs, if this engine may read them."""

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.toolkit.process.exposure import check_unauthenticated_listener, is_exposed
 from dynamo.toolkit.process.listening import describe_loopback_name, format_address
 from dynamo.toolkit.process.tasks import cancel_and_wait
@@ -31,9 +30,6 @@ TIMEOUT_MS = 5000
 WATCH_INTERVAL_S = 2.0
 """How often the gateway checks the cluster and its certificate files."""
 RESTART_DELAY_S = 5.0
-UPGRADE_CHECK_S = 30.0
-UPKEEP_PROTOCOL = V_NODE_TRANSACTIONS
-"""The active version from which the nodes maintain the tables."""
 
 
 class Listener(NamedTuple):
@@ -100,7 +96,6 @@ async def running_gateway(
         address = format_address(listener.host, listener.port)
         raise OSError(f"cannot listen on {address}: {error}; choose another address") from error
     jobs: tuple[Callable[[], Coroutine[Any, Any, None]], ...] = (
-        partial(_maintain_until_upgraded, database),
         service.counter.run,
         service.denials.run,
         *service.backups.list_background_work(),
@@ -139,24 +134,6 @@ def _check_exposure(listener: Listener, *, is_authenticated: bool) -> None:
             f"cannot listen on {listener.host!r} without TLS; pass --https-cert, or --allow-http "
             "behind a proxy that terminates TLS"
         )
-
-
-async def _maintain_until_upgraded(database: Database) -> None:
-    """Maintain the tables for as long as the cluster's version keeps its nodes from doing so."""
-    async with asyncio.TaskGroup() as tasks:
-        maintainer = None
-        while not await _has_node_upkeep(database):
-            maintainer = maintainer or tasks.create_task(database.transactions.maintain())
-            await asyncio.sleep(UPGRADE_CHECK_S)
-        if maintainer is not None:
-            maintainer.cancel()
-    await asyncio.Event().wait()  # an upgrade is never undone
-
-
-async def _has_node_upkeep(database: Database) -> bool:
-    with suppress(DynamoError):
-        return await database.active_protocol() >= UPKEEP_PROTOCOL
-    return False
 
 
 async def _watch_health(database: Database, service: Service) -> None:

@@ -96,7 +96,7 @@ def test_a_damaged_image_cannot_be_decoded(image: bytes) -> None:
 @given(st.lists(STORED, max_size=3))
 @example([1, "x" * 5000, 2])
 def test_a_page_decodes_as_its_images_do(values: list[Any]) -> None:
-    images = [encode_image(value, 52_000, 0) for value in values]  # compresses the example
+    images = [encode_image(value, 52_000) for value in values]  # compresses the example
     assert repr(decode_images(images)) == repr([*map(decode_image, images)])
 
 

@@ -4,8 +4,8 @@
 
 Nodes reject timestamps from the future and `lww` orders by them, so the client's own wall clock is
 never used. A node reports the cluster time (`dynamo.model.cluster_time`), but one that is cut off
-or of an older release may report a wrong clock, which the other samples outvote. Each timestamp
-exceeds the highest one observed, which orders a client's writes across coordinators.
+may report a wrong clock, which the other samples outvote. Each timestamp exceeds the highest one
+observed, which orders a client's writes across coordinators.
 
 The monotonic clock stops while the machine sleeps or is paused. Nodes therefore report their time
 ahead of their responses, and a jump of the local wall clock makes the client sample them again.

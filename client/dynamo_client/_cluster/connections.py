@@ -392,7 +392,6 @@ class ConnectionPool:
             link.close("linked already")
             return
         peer.link, peer.reason, peer.waiting_since_ms = link, "", 0.0
-        peer.protocol_min = hello.active_protocol
         peer.linked_since_s, peer.is_awaited = self._loop.time(), self.is_shared
         if self.prepare_link is not None:
             self.prepare_link(link)

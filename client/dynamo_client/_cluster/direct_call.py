@@ -9,7 +9,6 @@ from typing import Any, Final
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.kv import Failed, ReplicaRefused, RequestExpired, failure_of
 from dynamo.messages.registry import SPECS, parse
-from dynamo.protocol import V_REQUEST_EXPIRY
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import RECHECK_MS, Calls
 from dynamo_client._cluster.peer import Peer
@@ -120,7 +119,7 @@ class DirectCall:
 
     def _send(self, link: Link, now_ms: float) -> None:
         request = (self._kind, self.id, *self._body)
-        if self._expiry_ms and link.version >= V_REQUEST_EXPIRY:
+        if self._expiry_ms:
             expiry_ms = max(int(min(self._expiry_ms, self.deadline_ms - now_ms)), 1)
             # The age that a node measures omits the link's shortest transit time.
             self._expires_at_ms = now_ms + expiry_ms + self._peer.rtt_ms

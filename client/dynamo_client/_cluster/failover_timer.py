@@ -22,13 +22,11 @@ Invariants:
 See design/retries.md#failover.
 """
 
-from collections.abc import Iterable
 from math import inf
 from typing import Final, NamedTuple
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.table_config import TableConfig
-from dynamo.protocol import V_HEDGED_PUTS
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
 
@@ -171,13 +169,9 @@ def could_outlive_ttl(table: TableConfig, ttl_ms: int, left_ms: float) -> bool:
     return 0 < (ttl_ms or table.ttl_ms) <= left_ms
 
 
-def is_early_retry_safe(
-    router: Router, owners: Iterable[Peer], protocol: int = V_HEDGED_PUTS
-) -> bool:
-    """Return whether the owners make a write's late copy harmless, as nodes do from `protocol`.
+def is_early_retry_safe(router: Router) -> bool:
+    """Return whether the owners make a write's late copy harmless.
 
     With regions, two attempts might be merged only after their id is forgotten.
     """
-    return not router.view.ring.regions and all(
-        (peer.link.version if peer.link else peer.protocol_min) >= protocol for peer in owners
-    )
+    return not router.view.ring.regions

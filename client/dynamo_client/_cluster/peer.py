@@ -13,7 +13,6 @@ from typing import Any, Final
 from dynamo.messages.catch_up import CATCH_UP_WATCH
 from dynamo.model.outliers import SLOW_MS_MIN
 from dynamo.model.types import NodeId, PartitionId, TableId
-from dynamo.protocol import V_CATCH_UP_NOTICES, V_READ_TIMEOUTS
 from dynamo.wire import Link
 
 IN_FLIGHT_MAX = 1024
@@ -59,7 +58,6 @@ class Peer:
         "overtaken_wait_ms",
         "progress_ms",
         "progress_took_ms",
-        "protocol_min",
         "reason",
         "refusal_ms",
         "refuses_until_ms",
@@ -81,8 +79,6 @@ class Peer:
         """The address that last led to it, which may be a seed such as a port forward."""
         self.link: Link | None = None
         self.linked_since_s = 0.0
-        self.protocol_min = 0
-        """The oldest version to which it can be rolled back, by its latest hello; 0 if unknown."""
         self.reason = ""
         """Why there is no link; empty while a dial is pending."""
         self.is_awaited = False
@@ -131,16 +127,15 @@ class Peer:
         link = self.link
         if link is not self.watched_link:
             self.watched_link, self.behind = link, frozenset()
-            if link is not None and link.version >= V_CATCH_UP_NOTICES:
+            if link is not None:
                 link.send((CATCH_UP_WATCH, 0))
         return table not in self.behind
 
     def send_read(self, request: tuple[Any, ...], deadline_ms: float, now_ms: float) -> None:
-        """Send a direct read, with its timeout if the node takes one."""
+        """Send a direct read, with its timeout."""
         link = self.link
         assert link is not None, "only linked nodes are asked"
-        if link.version >= V_READ_TIMEOUTS:
-            request += (int(deadline_ms - now_ms) + 1 if deadline_ms > now_ms else 1,)
+        request += (int(deadline_ms - now_ms) + 1 if deadline_ms > now_ms else 1,)
         link.send(request)
 
     def record_request(self, now_ms: float) -> None:

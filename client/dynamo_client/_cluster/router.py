@@ -66,8 +66,6 @@ class Router:
         self.on_regions: Callable[[], None] = lambda: None
         """Called for each view that has regions."""
         self.slots = WriteSlots(calls)
-        self.inactive_until_ms: dict[int, float] = {}
-        """Until when a protocol counts as not active in the cluster, after a node's refusal."""
         self.relays = Relays(links, calls)
         self.slow_nodes = SlowNodeMonitor(calls, links, lambda: self.view.ring.epoch)
         self._owners: dict[int, tuple[Peer, ...]] = {}

@@ -7,12 +7,9 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo.messages.fitness import FITNESS_PROBE, FITNESS_REPORT, FitnessReport
-from dynamo.messages.kv import CLUSTER_REQUEST, CLUSTER_RESPONSE, ClusterResponse
 from dynamo.model.outliers import PROBE_TIMEOUT_MS, OutlierDetector, Probe, compute_slow_ms
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
-from dynamo.protocol import V_FITNESS_PROBES
-from dynamo.ring import Ring
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS, Calls
 from dynamo_client._cluster.connections import ConnectionPool
 from dynamo_client._cluster.direct_call import DirectCall
@@ -74,10 +71,9 @@ class SlowNodeMonitor:
             self._timer.cancel()
 
     def probe(self, peer: Peer, then: Callable[[bool], object]) -> DirectCall:
-        """Pass to `then` whether a node is fit. One of an earlier release only has to respond."""
+        """Pass to `then` whether a node is fit."""
         calls, now_ms = self._calls, self._calls.now_ms()
-        is_new = peer.link is not None and peer.link.version >= V_FITNESS_PROBES
-        kinds = (FITNESS_PROBE, FITNESS_REPORT) if is_new else (CLUSTER_REQUEST, CLUSTER_RESPONSE)
+        kinds = FITNESS_PROBE, FITNESS_REPORT
         call = DirectCall(calls, peer, *kinds, now_ms + PROBE_TIMEOUT_MS + peer.rtt_ms, waits=True)
         calls.begin(call, now_ms, ahead=True)
         self._counted_calls += 1
@@ -167,6 +163,4 @@ class SlowNodeMonitor:
 
 def shows_fitness(response: object, epoch: int) -> bool:
     """Return whether a probe has passed, for a client that knows this epoch."""
-    if isinstance(response, ClusterResponse):
-        return Ring.from_value(response.ring).epoch >= epoch
     return isinstance(response, FitnessReport) and response.is_fit and response.epoch >= epoch

@@ -1,4 +1,4 @@
-"""Read a strong item's expiry or time of writing from its replicas (design/records.md#expiry)."""
+"""Read a strong item's time of writing from its replicas (design/records.md#expiry)."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -13,34 +13,11 @@ from dynamo.messages.strong import (
 from dynamo.model.keys import partition_of_key
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.protocol import V_REGISTER_QUERIES
-from dynamo.records.expiry_times import NEVER
 from dynamo.strong.acceptor import NO_BALLOT
 from dynamo.strong.register import Register, decode_register
 from dynamo_client._cluster.direct_call import DirectCall
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router
-
-
-async def read_register_expiry(
-    router: Router, table: TableConfig, key: ItemKey, version: int, deadline_ms: float
-) -> int | None:
-    """Return when this version of a strong item expires, or NEVER.
-
-    Return None if it was replaced, or if no quorum of the owners can report it.
-    """
-    table, partition = router.view.table_by_id(table.id), partition_of_key(key)
-    quorum = router.view.rings.quorum(partition, table, table.serving, table.r)
-    answers: dict[NodeId, AcceptorStateResponse] = {}
-    async with aclosing(_read_states(router, table, key, deadline_ms)) as states:
-        async for node, state in states:
-            answers[node] = state
-            if quorum.is_met(answers):
-                newest = max(answers.values(), key=lambda answer: answer.ballot)
-                register = decode_register(newest.value or b"")
-                is_same = 0 < register.version <= version  # a rewind raises the reported one
-                return (register.expires_ms or NEVER) if is_same else None
-    return None
 
 
 async def read_register(
@@ -92,7 +69,7 @@ async def _read_states(
 async def _read_state(
     router: Router, peer: Peer, key: ItemKey, deadline_ms: float
 ) -> AcceptorStateResponse | None:
-    if peer.link is None or peer.link.version < V_REGISTER_QUERIES:
+    if peer.link is None:
         return None
     calls, body = router.calls, (key, router.view.ring.epoch, tuple(NO_BALLOT))
     kinds = ACCEPTOR_STATE_REQUEST, ACCEPTOR_STATE_RESPONSE

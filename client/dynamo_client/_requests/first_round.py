@@ -15,7 +15,6 @@ from typing import Any, Final
 from dynamo.coordination.reads.partial_answers import PARTIAL_RESPONSES
 from dynamo.coordination.reads.quorum_read import compute_digest
 from dynamo.errors import ProtocolViolation
-from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import DIGEST_ONLY, FAILED, REPLICA_DIGEST, REPLICA_GET, REPLICA_RECORD
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
@@ -25,13 +24,12 @@ from dynamo.model.placements import count_owners
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import ItemKey, PartitionId
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import V_FITNESS_PROBES, V_PARTIAL_READS, V_READ_TIMEOUTS
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.calls import TIMER_RESOLUTION_MS
 from dynamo_client._cluster.peer import Peer
 from dynamo_client._cluster.router import Router, pick_available
 from dynamo_client._cluster.slow_nodes import shows_fitness
-from dynamo_client._requests.coordinated import GATES, CoordinatedCall, rank_readers
+from dynamo_client._requests.coordinated import CoordinatedCall, rank_readers
 from dynamo_client._requests.handles import ItemLocation
 from dynamo_client._requests.quorum_read import SILENT_MS, ReplicaRead, rank_owners
 from dynamo_client._requests.register_read import RegisterBatch
@@ -177,10 +175,7 @@ class FirstRound:
             owners = router.owners(partition, table.serving)
             ranked = rank_readers(router, owners, kind, table, needed, False)
             peer = pick_available(ranked, (), now_ms, to_write=False)
-        protocol = GATES[kind].protocol if kind in GATES else 0
-        if peer is None or peer.link is None or peer.link.version < protocol:
-            peer = None
-        else:
+        if peer is not None:
             response = self._ask(peer, kind, body, now_ms, deadline_ms)
             if response is not None:
                 peer.in_flight += 1
@@ -200,10 +195,7 @@ class FirstRound:
         head = kind, self._id, int(left_ms - MARGIN_MS), self._router.view.ring.epoch
         wait_ms = calls.compute_probe_delay_ms(left_ms)
         until_ms = now_ms + wait_ms if wait_ms < left_ms else deadline_ms
-        request = head + fields
-        if link.version < V_PARTIAL_READS:
-            request = downgrade_request(request, link.version)
-        response = _parse(self._exchange([link], request, (), until_ms))
+        response = _parse(self._exchange([link], head + fields, (), until_ms))
         if response is None or response[0] == FAILED or response[0] in PARTIAL_RESPONSES:
             return None
         peer.waiting_since_ms = 0.0
@@ -225,7 +217,7 @@ class FirstRound:
     def _probe(self, peer: Peer, now_ms: float, deadline_ms: float) -> bool:
         """Return whether the node passes a probe at once. If not, the state machine repeats it."""
         link, has_time = peer.link, deadline_ms - now_ms > 2 * PROBE_WAIT_MS + MARGIN_MS
-        if link is None or link.version < V_FITNESS_PROBES or not has_time:
+        if link is None or not has_time:
             return False
         self._id, self._sent_ms, self._peers = self._calls.reserve_id(), now_ms, [peer]
         report = _parse(
@@ -266,7 +258,7 @@ class FirstRound:
         best = rank_owners(router, partition, table, r, [], now_ms)
         self._readers, self._reader_links, self._rtt_ms = best[:r], [], 0.0
         for peer in self._readers:
-            if peer.link is None or peer.link.version < V_READ_TIMEOUTS or peer.waiting_since_ms:
+            if peer.link is None or peer.waiting_since_ms:
                 return False
             self._reader_links.append(peer.link)
             if peer.rtt_ms > self._rtt_ms:

@@ -1,13 +1,12 @@
-"""An increment as the function of an `update`, for older nodes and for codecs that nodes lack."""
+"""An increment as the function of an `update`, for codecs that nodes lack."""
 
 from dynamo.codecs.values import Codec, decode_value, encode_value
 from dynamo.errors import CannotDecode
 from dynamo.messages.strong import Increment
 from dynamo.model.update_results import KEEP, Keep
 from dynamo.strong.increments import compute_sum
-from dynamo.strong.integers import is_int64, read_integer, write_integer
+from dynamo.strong.integers import is_int64
 from dynamo.strong.register import Verdict
-from dynamo_client._requests.increments import BY_CODEC
 
 
 class IncrementStep:
@@ -27,18 +26,13 @@ class IncrementStep:
         self.verdict, self.number = compute_sum(payload is not None, current, self._increment)
         if self.verdict is not Verdict.APPLIED:
             return KEEP
-        if self._increment.encoding == BY_CODEC:
-            after = encode_value(self._codec, self.number)
-        else:
-            after = write_integer(payload or b"", self.number, self._increment)
+        after = encode_value(self._codec, self.number)
         if payload is not None:
             return after
         self.first_payload = after
         return KEEP
 
     def _read(self, payload: bytes) -> int | None:
-        if self._increment.encoding != BY_CODEC:
-            return read_integer(payload, self._increment)
         try:
             value = decode_value(self._codec, payload)
         except CannotDecode:

@@ -1,8 +1,7 @@
 """Decides whether a put is made again after `CoordinatedCall` has ended.
 
 That call has already tried the other owners with the same operation id. The cases here are rarer,
-and need a different request: a later timestamp, another form of TTL, a higher sibling limit, or a
-new id.
+and need a different request: a later timestamp, a higher sibling limit, or a new id.
 
 Invariant: a put gets a new operation id only if the previous one certainly had no effect, or if it
 was acknowledged but lost to a value with a future timestamp.
@@ -12,15 +11,12 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.errors import Code, DynamoError, Failure, Unavailable
 from dynamo.messages.kv import MERGEABLE_PUT, PUT
-from dynamo.messages.ttl import KEEP_MS, is_refused_by_old_node
 from dynamo.model.keys import item_key
 from dynamo.model.types import OperationId
 from dynamo.operations.refusals import is_transient_overload
 from dynamo.operations.retries import keep_open
-from dynamo.protocol import V_MERGEABLE_PUTS
 from dynamo.records.operation_token import encode_operation
 from dynamo.records.restamping import compute_value_stamp, may_restamp, raise_stamp, restamp
-from dynamo.util.durations import TTL_MS_MIN
 from dynamo_client._cluster.router import Router
 from dynamo_client._requests.base import Requests
 from dynamo_client._requests.handles import ItemLocation, TableHandle
@@ -69,18 +65,13 @@ async def plan_retry(
         is_lost = not put.is_rewrite and has_lost_to_future(router, place, operation, put.context)
         return anew._replace(is_rewrite=True) if is_lost else None
     if response.code == Code.TOO_MANY_SIBLINGS and handle.has_merge:
-        links = [peer.link for peer in router.owners(place.partition, place.table.serving)]
-        is_supported = all(link is None or link.version >= V_MERGEABLE_PUTS for link in links)
-        if put.kind == PUT and is_supported:
+        if put.kind == PUT:
             return put._replace(kind=MERGEABLE_PUT, operation=operation, is_open=response.unknown)
         problem = response.message.partition(";")[0]
         response = response._replace(message=f"{problem}; {_MERGE_REMEDY}")
     if handle.once and response.unknown:
         is_applied = await _poll_outcome(requests, place, operation, response, put.deadline_ms)
         return None if is_applied else anew
-    if put.ttl_ms < KEEP_MS and is_refused_by_old_node(response):
-        left_ms = KEEP_MS - put.ttl_ms - clock.wall_ms(calls.now_ms())
-        return anew._replace(ttl_ms=max(left_ms, TTL_MS_MIN))
     if handle.once and (is_transient_overload(response) or response.code == Code.DEADLINE_EXCEEDED):
         # Nothing was applied, so the time reserved for learning the outcome is free.
         pause_ms = max(float(response.retry_after_ms), PAUSE_MS)

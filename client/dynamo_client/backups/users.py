@@ -13,13 +13,11 @@ from dynamo.errors import Code, Failure, InvalidRequest, Unavailable
 from dynamo.messages.security import (
     POLICY_EXPORT,
     POLICY_IMPORT,
-    POLICY_QUERY,
     POLICY_RESPONSE,
     WHO_AM_I,
     PolicyResponse,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_USER_BACKUPS, V_USERS
 from dynamo.security.access_keys import is_hashed
 from dynamo.security.policy import ALL_TABLES, EMPTY_POLICY, Key, Policy
 from dynamo.security.removals import merge_policies
@@ -43,22 +41,16 @@ async def export_users(
 ) -> bytes | None:
     """Return the policy of these nodes, or None if it is empty. Raises DynamoError.
 
-    If the caller or the nodes' release does not allow it, warn about the copy `name`.
+    If the caller may not read it, warn about the copy `name`.
     """
-    nodes = [*map(NodeId, members)]
-    if not (capable := filter_by_version(db, nodes, V_USERS)):
+    if not (nodes := list_linked(db, map(NodeId, members))):
         return None
-    caller = (await _ask(db, capable[0], WHO_AM_I)).result
+    caller = (await _ask(db, nodes[0], WHO_AM_I)).result
     everything = {"access": "admin", "table": ALL_TABLES, "prefix": b""}
     if caller["authorization"] != "disabled" and everything not in caller["grants"]:
         warn(name, "users, roles, access keys and limits are left out; they need admin on `*`")
         return None
-    if not (exporters := filter_by_version(db, nodes, V_USER_BACKUPS)):
-        described = (await _ask(db, capable[0], POLICY_QUERY)).result
-        if any(described[part] for part in ("users", "roles", "table_limits")):
-            warn(name, "users, roles, access keys and limits are left out; upgrade the nodes")
-        return None
-    policy = await _merge_policies(db, exporters, is_encrypted)
+    policy = await _merge_policies(db, nodes, is_encrypted)
     if not is_encrypted and policy.find(Key):
         warn(
             name,
@@ -78,9 +70,7 @@ async def restore_users(db: Database, saved: bytes | None, name: str) -> Restore
         if await _lacks_users(db):
             warn(name, "it has no users or roles; create them with `dynamo user` and `dynamo role`")
         return RestoredUsers()
-    if not (importers := filter_by_version(db, members, V_USER_BACKUPS)):
-        warn(name, "users and limits are left out; upgrade the nodes, then use --only-users")
-        return RestoredUsers()
+    importers = list_linked(db, members) or members
     result = (await _ask(db, importers[0], POLICY_IMPORT, saved)).result
     for sentence in result["skipped"]:
         warn(name, sentence)
@@ -126,23 +116,17 @@ def merge_exports(exports: Iterable[Mapping[str, bytes]]) -> Policy:
 async def _lacks_users(db: Database) -> bool:
     """Return whether the cluster has authorization, but only the admins of cluster.yml."""
     members = db.view().rings.members
-    if len(filter_by_version(db, members, V_USERS)) < len(members):
+    if len(list_linked(db, members)) < len(members):
         return False
     is_enabled = (await db.security.whoami())["authorization"] != "disabled"
     return is_enabled and not (await db.security.describe())["users"]
 
 
-def filter_by_version(
-    db: Database, nodes: Iterable[NodeId], version: int, *, or_unlinked: bool = False
-) -> list[NodeId]:
-    """Return the nodes whose links speak at least that protocol version."""
+def list_linked(db: Database, nodes: Iterable[NodeId]) -> list[NodeId]:
+    """Return the nodes to which the client has a link, directly or through a relay."""
     router = db._require_router()
     peers = {node: router.links.relayed.get(node) or router.peer(node) for node in nodes}
-    return [
-        node
-        for node, peer in peers.items()
-        if (peer.link.version >= version if peer and peer.link else or_unlinked)
-    ]
+    return [node for node, peer in peers.items() if peer and peer.link]
 
 
 async def _ask(db: Database, node: NodeId, kind: int, *body: object) -> PolicyResponse:

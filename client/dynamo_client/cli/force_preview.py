@@ -11,7 +11,6 @@ from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effec
 from dynamo.membership.topology import Topology
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_FORCE_VIEWS, V_TABLE_REWINDS
 from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.cli.plan_streams import (
     describe_endangered,
@@ -40,17 +39,15 @@ async def preview_force(
     up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
-    listed = tuple(map(NodeId, sorted(incomplete))) if protocol >= V_TABLE_REWINDS else None
-    down = tuple(sorted({*topology.members} - up)) if protocol >= V_FORCE_VIEWS else None
+    listed = tuple(map(NodeId, sorted(incomplete)))
+    down = tuple(sorted({*topology.members} - up))
     command = ForceChange(tuple(map(NodeId, lost)), listed, down)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
     rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
     plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
     effects = list_effects(topology, plan.topology)
     notes = describe_effects(effects)
-    if notes and protocol < V_TABLE_REWINDS:
-        notes.append("until `dynamo upgrade finalize`, a loss in one table rewinds all tables")
-    elif protocol >= V_TABLE_REWINDS and not all(effects.values()):
+    if not all(effects.values()):
         notes.append(
             "if the other members' disks were restored from copies, also run `dynamo mark-restored`"
         )

@@ -16,7 +16,6 @@ from dynamo.messages.admin.codec import encode_command
 from dynamo.messages.admin.commands import SetMembers
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node
-from dynamo.protocol import V_MEMBER_LISTS
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.loss_summary import format_names
 from dynamo.toolkit.health.machines import is_loopback_only
@@ -137,8 +136,6 @@ async def _read_request(db: Database, file: Path, removed: Sequence[str]) -> _Re
     from dynamo_client.cli.cluster_file import read_cluster_file
 
     config = read_cluster_file(file)
-    if await db.active_protocol() < V_MEMBER_LISTS:
-        raise InvalidRequest("--config needs protocol 16; run `dynamo upgrade finalize` first")
     view, cluster = await fetch_view(db), await fetch_cluster(db)
     if problem := _compare_identity(config, cluster, view):
         raise InvalidRequest(f"{file} describes another cluster: {problem}; check it and --seeds")
@@ -166,10 +163,6 @@ def _require_known(removed: Sequence[str], topology: Topology, hosts: Iterable[H
     histories = [host.former_members for host in hosts]
     known = {*members, *(name for names in histories for name in names or ())}
     if not (unknown := ", ".join(name for name in removed if name not in known)):
-        return
-    if topology.moved and None in histories:
-        warning = f"warning: no member is called {unknown}; older nodes cannot tell if one ever was"
-        print_text((), [warning])
         return
     raise InvalidRequest(
         f"--remove: this cluster knows no present or former member {unknown}; its members are "

@@ -3,7 +3,6 @@
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from dynamo.errors import InvalidRequest
 from dynamo_client.cli.output import DONE, NOT_FOUND, format_context
 from dynamo_client.item import Item
 from dynamo_client.strong import StrongItem
@@ -38,11 +37,8 @@ def not_found(target: Target, report: dict[str, Any]) -> CommandResult:
 
 
 def describe_expiry(item: Item | StrongItem) -> dict[str, str]:
-    """Return the JSON field of an item that expires. Only a node before 0.4.0 makes it unknown."""
-    try:
-        return format_expiry(item.expires_at if item else None)
-    except InvalidRequest:
-        return {"expires_at": "unknown"}
+    """Return the JSON field of an item that expires."""
+    return format_expiry(item.expires_at if item else None)
 
 
 def format_expiry(time: datetime | None) -> dict[str, str]:
@@ -51,8 +47,7 @@ def format_expiry(time: datetime | None) -> dict[str, str]:
 
 def note_expiry(report: dict[str, Any]) -> tuple[str, ...]:
     """Return the note for a report that has the field of `describe_expiry`."""
-    time = report.get("expires_at", "unknown")
-    return () if time == "unknown" else (f"expires at {time}",)
+    return (f"expires at {report['expires_at']}",) if "expires_at" in report else ()
 
 
 def build_page(

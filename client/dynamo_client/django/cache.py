@@ -29,7 +29,6 @@ from msgspec import msgpack
 
 from dynamo.errors import (
     DynamoError,
-    InvalidRequest,
     StorageFailed,
     Unavailable,
     ValueTooLarge,
@@ -268,7 +267,7 @@ def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Tt
     expire = Expire(*map(_encode_header, (expires_at_s, time.time(), inf)))
     if (found := mapping._expire(key, ttl, expire)) is not None:
         return found
-    # The entry has expired, or the nodes or its writer run an earlier release.
+    # The entry has expired, or an earlier release wrote it in another form.
     return bool(_change(mapping, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl))
 
 
@@ -302,7 +301,7 @@ def _incr(
 def _incr_by_update(
     mapping: TableMapping[_Entry], key: str, delta: Any, *, may_restart: bool
 ) -> Any:
-    """Handle other numbers than 64-bit integers, and workers or nodes of earlier releases."""
+    """Handle other numbers than 64-bit integers, and entries that earlier releases wrote."""
     attempts = count()
 
     def add(old: _Entry | None) -> _Entry | None:
@@ -310,10 +309,7 @@ def _incr_by_update(
             raise _Converted
         return old and _build_entry(old.expires_at_s or inf, pickle.loads(old.pickled) + delta)
 
-    try:
-        entry = _change(mapping, key, add, "keep")
-    except InvalidRequest:  # nodes before 0.4.0; the entry's own expiry still applies
-        entry = _change(mapping, key, add, None)
+    entry = _change(mapping, key, add, "keep")
     if entry is None:
         raise NotFound(key)
     return pickle.loads(entry.pickled)

@@ -33,9 +33,6 @@ from dynamo_client.sync.iterators import StrongEntries
 
 T = TypeVar("T")
 
-CONDITIONAL_DELETES = 3
-"""After so many conflicts a delete has no condition, so that a busy counter cannot starve it."""
-
 
 class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]):
     """Plain values under str keys. It is the blocking form of `dynamo_client.TableMapping`.
@@ -218,19 +215,9 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
 
         async def remove(table: StrongTable[bytes]) -> bytes | None:
             deadline_ms = table._operations.deadline_ms(table._timeout_ms)
-            item, conflicts = await table.get(key), 0
-            if item and (removed := await table._pop(key, item, deadline_ms)) is not None:
-                return removed.value if removed else None
-            while item:  # before protocol 15
-                version = item.version if conflicts < CONDITIONAL_DELETES else None
-                try:
-                    await table.delete(key, if_version=version)
-                except Conflict as conflict:
-                    item, conflicts = conflict.item, conflicts + 1
-                else:
-                    payload: bytes | None = item.value
-                    return payload
-            return None
+            if item := await table.get(key):
+                item = await table._pop(key, item, deadline_ms)
+            return item.value if item else None
 
         connection, mapping = self._binding.resolve()
         return connection.run(

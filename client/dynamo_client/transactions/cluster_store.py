@@ -9,14 +9,13 @@ from random import Random
 from typing import Any, Protocol
 
 from dynamo.config import TableConfig
-from dynamo.errors import DynamoError, InvalidRequest
+from dynamo.errors import DynamoError
 from dynamo.messages.query import QueryResponse
 from dynamo.model.ranges import KeyRange
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import TableId
 from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.strong_pages import resolve_with_expiries
-from dynamo.protocol import V_NODE_TRANSACTIONS, V_TRANSACTIONS
 from dynamo.ring.ring import Ring
 from dynamo.transactions.storage.port import (
     ABSENT,
@@ -39,8 +38,6 @@ from dynamo_client.codecs import RAW
 from dynamo_client.strong import Conflict, StrongTable
 from dynamo_client.table import Table
 
-PROTOCOL_RECHECK_MS, PROTOCOL_TIMEOUT_MS = 2000.0, 2000.0
-"""Until an upgrade is finalized: how often the nodes may be asked about it, and for how long."""
 MAJORITY_WAIT_MS = 1250.0
 """How long the lookup of an unknown table waits for a majority: a quarter of the default timeout.
 Raising it delays the error in an outage; lowering it lets a brief outage fail a call."""
@@ -50,8 +47,6 @@ class ClusterAdmin(Protocol):
     """The part of `Database` that `ClusterStore` uses."""
 
     async def status(self, *, timeout_ms: float | None = None) -> dict[str, Any]: ...
-
-    async def active_protocol(self, *, timeout_ms: float | None = None) -> int: ...
 
     async def create_table(
         self, /, name: str, *, timeout_ms: float = ..., **fields: Any
@@ -69,8 +64,6 @@ class ClusterStore(RetryingStore):
         self.register_bytes = router.view.limits.value_bytes_max
         self.deletions_kept_ms = router.view.limits.retry_window_ms
         self.sort_key_bytes = router.view.limits.sort_key_bytes_max
-        self._protocol, self._protocol_due_ms = 0, 0.0
-        self._asking_protocol = asyncio.Lock()
         self._refreshing = asyncio.Lock()
         self._refreshes_started = self._refreshes_done = 0
         self._had_majority = False
@@ -79,10 +72,6 @@ class ClusterStore(RetryingStore):
     @property
     def partitions(self) -> int:
         return self._router.view.ring.partitions
-
-    @property
-    def protocol(self) -> int:
-        return self._protocol
 
     @property
     def rewinds(self) -> Rewinds:
@@ -103,39 +92,6 @@ class ClusterStore(RetryingStore):
     def list_restoring(self) -> list[str]:
         view = self._router.view
         return [table.name for id, table in view.tables.items() if id in view.restoring]
-
-    async def refresh_protocol(self) -> int:
-        return await self._retry(
-            self._refresh_protocol_once, self.now_ms() + 2 * PROTOCOL_TIMEOUT_MS
-        )
-
-    async def has_protocol(self, needed: int) -> bool:
-        if await self.refresh_protocol() < needed:
-            await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
-        return self._protocol >= needed
-
-    async def _refresh_protocol_once(self) -> int:
-        async with self._asking_protocol:
-            # Only table changes depend on a later version, and they call `has_protocol`.
-            if self._protocol < V_NODE_TRANSACTIONS and self.now_ms() >= self._protocol_due_ms:
-                await self._fetch_protocol(PROTOCOL_TIMEOUT_MS)
-        if not self._protocol:
-            raise self._router.explain_no_node("no node reported its version; retry").error()
-        return self._protocol
-
-    async def require_support(self) -> None:
-        if self._protocol < V_TRANSACTIONS:
-            await self._fetch_protocol(None)
-        if 0 < self._protocol < V_TRANSACTIONS:
-            raise InvalidRequest(
-                f"transactional tables need protocol {V_TRANSACTIONS}, but the cluster uses "
-                f"{self._protocol}; upgrade every node and run `dynamo upgrade finalize`"
-            )
-
-    async def _fetch_protocol(self, timeout_ms: float | None) -> None:
-        if active := await self._db.active_protocol(timeout_ms=timeout_ms):
-            self._protocol = max(self._protocol, active)
-            self._protocol_due_ms = self.now_ms() + PROTOCOL_RECHECK_MS
 
     async def find_table(
         self, name: str, *, refresh: bool = False, deadline_ms: float = inf

@@ -1,4 +1,4 @@
-"""The grants on `tx` tables that release 0.2.0 needs, and their conversion.
+"""Converts the grants on `tx` tables that release 0.2.0 stored.
 
 See design/transactions.md#names-and-grants.
 """
@@ -23,21 +23,6 @@ class Conversion(NamedTuple):
     role: str
     added: list[Grant]
     removed: list[Grant]
-
-
-def list_direct_grants(table: str, access: str) -> list[Grant]:
-    """Return the grants with which a client's own engine can use a table."""
-    prefix, data = layout.build_shared_key(table), "read" if access == "read" else "write"
-    grants = [
-        Grant(access, layout.name_items(table)),
-        Grant(access, layout.name_rows(table)),
-        Grant(data, layout.HEADS, prefix),
-        Grant(data, layout.LOG, prefix),
-        Grant(data, layout.COMMITS),
-        Grant("read", layout.CATALOG),
-    ]
-    grants += [Grant("write", layout.TOKENS)] if access != "read" else []
-    return grants + ([Grant("write", layout.CATALOG, prefix)] if access == "admin" else [])
 
 
 def plan_conversion(

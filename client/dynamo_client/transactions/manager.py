@@ -10,7 +10,6 @@ from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_interrupt
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.model.transactional_regions import Regions
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.toolkit.process.grace import grace_period
 from dynamo.transactions.engine.catalog import TableRef
@@ -33,7 +32,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.port import Store
 from dynamo.transactions.tables import ACTIONS_MAX, EngineTables, needs_backfill
 from dynamo.transactions.upkeep.lifecycle import TableLifecycle
-from dynamo.transactions.upkeep.maintainer import Maintainer
+from dynamo.transactions.upkeep.maintainer import sweep_all
 from dynamo.transactions.values import LogPage, Written
 from dynamo.util.builtin_types import is_integer, to_builtin
 from dynamo_client._requests.arguments import as_flag, as_key, as_timeout_ms
@@ -49,8 +48,6 @@ from dynamo_client.table import Key
 from dynamo_client.transactions.attempts import TransactionAttempts
 from dynamo_client.transactions.direct_grants import (
     Conversion,
-    Grant,
-    list_direct_grants,
     plan_conversion,
 )
 from dynamo_client.transactions.fingerprints import compute_fingerprint
@@ -482,15 +479,16 @@ class Transactions:
     async def maintain(self, *, interval_ms: float = 30_000) -> None:
         """Sweep all tables and finish interrupted table changes, until cancelled.
 
-        A sweep does one table's background work; see `sweep`. The nodes normally do this work
-        themselves. Call it only where the upgrade guide says so.
+        A sweep does one table's background work; see `sweep`. The nodes do this work themselves,
+        so no program needs to call it.
 
         `interval_ms`: the time between sweeps. Lowering it makes expiry faster.
         """
         if not isinstance(interval_ms, int | float) or not interval_ms > 0:
             raise InvalidRequest(f"interval_ms must be above 0, not {interval_ms!r}")
         while True:
-            await Maintainer(self._engine, interval_ms).run()
+            await sweep_all(self._engine)
+            await asyncio.sleep(interval_ms / 1000)
 
     async def sweep(self, table: str) -> None:
         """Do all of one table's background work now.
@@ -514,7 +512,7 @@ class Transactions:
 
         A dropped table's change log stays readable for a day under the table's name. If the role
         had no grant on this name before, the call first erases such logs, so that the role cannot
-        read an earlier table's data. The upgrade guide describes further grants during an upgrade.
+        read an earlier table's data.
 
         `role`: the name of an existing role.
         `table`: the table's name.
@@ -524,9 +522,6 @@ class Transactions:
         assert self._security is not None, "a connection has a security interface"
         store = self._renew_store()
         name = qualify(table, [table] if await store.find_table(table, refresh=True) else [])
-        grants = [Grant(access, name)]
-        if await store.refresh_protocol() < V_NODE_TRANSACTIONS:
-            grants = list_direct_grants(table, access)
         held = (await self._security.describe())["roles"].get(role)
         if (
             held is not None
@@ -534,15 +529,13 @@ class Transactions:
             and not _covers_log(held, table, name)
         ):
             await self._lifecycle.erase_former_logs(table)
-        for level, granted, prefix in grants:
-            await self._security.grant(role, level, granted, prefix=prefix)
+        await self._security.grant(role, access, name)
         await self._lifecycle.create_shared()
 
     async def convert_grants(self, *, dry_run: bool = False) -> list[Conversion]:
         """Replace all grants on `tx` tables with grants on the transactional tables' own names.
 
-        Upgrade the clients of these roles first; see the upgrade guide. If the call is interrupted,
-        repeat it.
+        If the call is interrupted, repeat it.
 
         `dry_run`: True to return the planned conversions without applying them.
         """
@@ -556,8 +549,6 @@ class Transactions:
         names = {*known, *granted, *(name.removeprefix(ITEMS_PREFIX) for name in granted)}
         plain = [name for name in sorted(names) if await store.find_table(name)]
         plans = plan_conversion(roles, plain, known)
-        if plans and not dry_run and await store.refresh_protocol() < V_NODE_TRANSACTIONS:
-            raise InvalidRequest("upgrade every node and run `dynamo upgrade finalize` first")
         for role, added, removed in () if dry_run else plans:
             for access, table, prefix in added:
                 await security.grant(role, access, table, prefix=prefix)

@@ -4,13 +4,11 @@ import asyncio
 from typing import Any
 
 from dynamo.errors import Code, Failure, OutcomeUnknown, Unavailable, ValueTooLarge
-from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.messages.security import POLICY_RESPONSE, WHO_AM_I
 from dynamo.messages.transactions import TRANSACTION_REQUEST, TRANSACTION_RESPONSE
 from dynamo.model.types import NodeId
 from dynamo.operations.backoff import Backoff
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.ring import partition_of, token_of
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.service import requests
@@ -19,7 +17,6 @@ from dynamo.transactions.storage.layout import name_items, shorten_key
 from dynamo_client._cluster.direct_call import DirectCall, WatchedCall
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
-from dynamo_client._cluster.statuses import find_active_protocol
 
 IDENTITY_MS = 10_000.0
 """How long the user's grants are trusted to choose between the service and the client's engine."""
@@ -36,14 +33,12 @@ class NodeTransport:
         """A connection without TLS has no user."""
         self._router, self.may_be_needed = router, has_tls
         self._is_restricted, self._identified_until_ms = True, 0.0
-        self._is_finalized: bool | None = None
-        """Whether protocol 11 is active, which the service needs; None until a node has said."""
         self.is_authenticated = False
         self._identifying = asyncio.Lock()
         self._written: set[NodeId] = set()
 
     async def is_needed(self) -> bool:
-        """Return whether the user is restricted, and the nodes have the service."""
+        """Return whether the user is restricted, and so must use the service."""
         if not self.may_be_needed:
             return False
         calls = self._router.calls
@@ -54,12 +49,7 @@ class NodeTransport:
             async with self._identifying:
                 if calls.now_ms() >= self._identified_until_ms:
                     await self._identify()
-        return self._is_restricted and self._is_finalized is not False and self.is_supported()
-
-    def is_supported(self) -> bool:
-        """Return whether every connected node has the service."""
-        peers = self._router.links.peers.values()
-        return all(peer.link is None or peer.link.version >= V_NODE_TRANSACTIONS for peer in peers)
+        return self._is_restricted
 
     async def call(self, request: requests.Request, reply_type: Any, deadline_ms: float) -> Any:
         """Return the reply. Another node is tried unless the request may have changed something.
@@ -78,7 +68,7 @@ class NodeTransport:
         while True:
             peer = self._pick(request, tried)
             if isinstance(request, requests.TableChange) and not tried:
-                peer = await self._router.pick_fit() if self.is_supported() else peer
+                peer = await self._router.pick_fit()
             elif isinstance(request, requests.Write) and not _is_repeatable(request):
                 peer = await self._router.pick_fit(lambda more: self._pick(request, tried + more))
             try:
@@ -138,9 +128,7 @@ class NodeTransport:
     async def _flush(self, body: bytes, deadline_ms: float) -> None:
         written, self._written = self._written, set()
         peers = [peer for peer in self._router.links.peers.values() if peer.node in written]
-        if linked := [
-            peer for peer in peers if peer.link and peer.link.version >= V_NODE_TRANSACTIONS
-        ]:
+        if linked := [peer for peer in peers if peer.link]:
             await run_all(self._send(peer, requests.Flush(), body, deadline_ms) for peer in linked)
 
     def _pick(self, request: requests.Request, tried: list[NodeId]) -> Peer | None:
@@ -154,8 +142,7 @@ class NodeTransport:
             local = [owner for owner in owners if router.regions.is_local(owner)]
             peer = pick_available(local, tried, router.calls.now_ms(), to_write=False)
         peer = peer or router.pick_any(tried)
-        is_usable = peer and peer.link and peer.link.version >= V_NODE_TRANSACTIONS
-        return peer if peer and is_usable and peer.in_flight < IN_FLIGHT_MAX else None
+        return peer if peer and peer.link and peer.in_flight < IN_FLIGHT_MAX else None
 
     async def _identify(self) -> None:
         """If no node answers, the last choice stands; the service works for every user."""
@@ -167,22 +154,9 @@ class NodeTransport:
             if not isinstance(response, Failure):
                 self.is_authenticated = response.result["user"] is not None
                 self._is_restricted = _is_restricted(response.result)
-                if not self._is_restricted or await self._check_finalized(peer):
-                    self._identified_until_ms = now_ms + IDENTITY_MS
-                    return
+                self._identified_until_ms = now_ms + IDENTITY_MS
+                return
         self._identified_until_ms = calls.now_ms() + 2 * IDENTITY_TIMEOUT_MS
-
-    async def _check_finalized(self, peer: Peer) -> bool:
-        if not self._is_finalized:
-            calls, now_ms = self._router.calls, self._router.calls.now_ms()
-            call = DirectCall(
-                calls, peer, STATUS_REQUEST, STATUS_RESPONSE, now_ms + IDENTITY_TIMEOUT_MS
-            )
-            response = await calls.run(call, now_ms, ahead=True)
-            if not isinstance(response, Failure):
-                active = find_active_protocol({peer.node: response.status})
-                self._is_finalized = active >= V_NODE_TRANSACTIONS
-        return bool(self._is_finalized)
 
 
 def _may_change(request: requests.Request) -> bool:

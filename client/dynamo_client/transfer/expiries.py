@@ -1,8 +1,7 @@
 """Read an item together with its expiry times from a quorum of its replicas.
 
-A scan's page has one expiry time per item, and none from a node before protocol 12. An export
-therefore reads an item again if it has siblings or came without its time. Reading the times from a
-snapshot instead would keep an export and a backup from running together.
+A scan's page has one expiry time per item, so an export reads an item again if it has siblings.
+Reading the times from a snapshot instead would keep an export and a backup from running together.
 """
 
 from typing import NamedTuple
@@ -16,7 +15,6 @@ from dynamo.records.codec import live_payloads
 from dynamo.records.expiry import align_expiries, live_values
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import Record
-from dynamo_client._requests.expiry import read_register_expiry
 from dynamo_client._requests.quorum_read import AllOwnersRead, ReplicaRead
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS
@@ -67,15 +65,3 @@ def list_live_values(record: Record, rule: ConflictRule, now_ms: int) -> LiveVal
     if rule == "crdt":  # a document expires as a whole, with its last entry
         expiries_ms = sorted(expiries_ms)[-1:]
     return LiveValues(live_payloads(record, rule, now_ms), tuple(expiries_ms))
-
-
-async def read_strong_expiry(
-    db: Database, table: TableConfig, key: ItemKey, version: int
-) -> int | None:
-    """Return when this version of a strong item expires, or NEVER.
-
-    Return None if it was replaced, or if no majority of the owners can report it.
-    """
-    router = db._require_router()
-    deadline_ms = router.calls.now_ms() + TRANSFER_TIMEOUT_MS
-    return await read_register_expiry(router, table, key, version, deadline_ms)

@@ -13,17 +13,13 @@ from dynamo_client.codecs import MSGPACK, RAW
 from dynamo_client.database import Database
 from dynamo_client.item import Entry
 from dynamo_client.streams.entries import Entries
-from dynamo_client.streams.strong_entries import StrongEntry
 from dynamo_client.table_kinds import find_model
-from dynamo_client.transfer.expiries import read_live_values, read_strong_expiry
+from dynamo_client.transfer.expiries import read_live_values
 from dynamo_client.transfer.export_files import export_rows, recover_last_row
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress
 from dynamo_client.transfer.rows import ExactBytes, Row
 from dynamo_client.transfer.scanning import scan_in_batches
 from dynamo_client.transfer.transactional import export_items
-
-_STRONG_ATTEMPTS = 3
-"""Reads of a strong item that changes between reading its value and its expiry."""
 
 
 async def export_file(
@@ -83,8 +79,6 @@ class _TableReader:
 
     async def _read_row(self, entry: Entry) -> Row | None:
         row = self._build_row(entry)
-        if isinstance(entry, StrongEntry):
-            return await self._read_strong_row(row, entry.version)
         live = await read_live_values(self._db, self._config, self._build_key(row))
         if live is None:
             raise build_unread_error()
@@ -93,20 +87,6 @@ class _TableReader:
         if not self._is_crdt:
             row = row._replace(payloads=live.payloads)
         return self._add_expiries(row, live.expiries_ms)
-
-    async def _read_strong_row(self, row: Row, version: int) -> Row | None:
-        key = self._build_key(row)
-        for _ in range(_STRONG_ATTEMPTS):
-            expires_ms = await read_strong_expiry(self._db, self._config, key, version)
-            if expires_ms is not None:
-                return self._add_expiries(row, (expires_ms,))
-            table = self._db.strong(self._config.name, RAW)
-            item = await table.get(row.key, sort_key=row.sort_key, timeout_ms=TRANSFER_TIMEOUT_MS)
-            if not item.found:
-                return None
-            row = row._replace(payloads=(item.value,))
-            version = item.version
-        raise build_unread_error()
 
     def _add_expiries(self, row: Row, expiries_ms: tuple[int, ...]) -> Row:
         if self._config.ttl is None and set(expiries_ms) == {NEVER}:
@@ -119,8 +99,8 @@ class _TableReader:
 
 
 def _lacks_expiries(entry: Entry) -> bool:
-    """A page has only the expiry of an item's last sibling, and none before protocol 12."""
-    return len(entry.values) > 1 or not entry._expiry_ms
+    """A page has only the expiry of an item's last sibling."""
+    return len(entry.values) > 1
 
 
 def _sets_to_lists(document: Any) -> Any:

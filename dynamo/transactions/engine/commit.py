@@ -146,8 +146,6 @@ async def _retry(
             may_reopen, problems = False, {}
             for item in items:
                 engine.catalog.forget(item.table.name)
-        if any([await edits.is_outdated(engine.store, each) for each in problems.values()]):
-            continue
         try:
             is_rejected = any(isinstance(problem, UpdateRejected) for problem in problems.values())
             if is_rejected or not (await attempt.clear_way(problems) or await backoff.wait()):

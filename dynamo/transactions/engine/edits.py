@@ -7,7 +7,6 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from dynamo.errors import Code, Failure, InvalidRequest, reraise_interrupt
-from dynamo.protocol import V_PACKED_ITEMS
 from dynamo.transactions.dynamodb.stored_items import Checked
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
 from dynamo.transactions.expiry import check_expiry, has_expired
@@ -16,7 +15,6 @@ from dynamo.transactions.storage.envelope import (
     Entry,
     Envelope,
     Intent,
-    PackingUnavailable,
     RowIds,
     decode_image,
     encode_image,
@@ -120,12 +118,12 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
             value, check = value.value, None
         image = envelope.image
         if value is not KEEP:
-            image = encode_image(value, store.register_bytes, store.protocol, encoded)
+            image = encode_image(value, store.register_bytes, encoded)
         if check is not None and image is not None and value is not KEEP:
             record = Record(item.key, item.slot.sort_key, decode_image(image))
             value = check.conform(item.table.name, record, decode_image(envelope.image))
             if value != record.value:
-                image = encode_image(value, store.register_bytes, store.protocol)
+                image = encode_image(value, store.register_bytes)
         if image == envelope.image:
             if image is None:
                 item.table.check_missing(item.key, item.slot.sort_key)
@@ -141,14 +139,6 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
         reraise_interrupt(error)
         raise UpdateRejected(error) from None
     return Proposal(image, _assign_rows(store, item, envelope, old, new))
-
-
-async def is_outdated(store: Store, problem: Exception) -> bool:
-    """Return whether a value was rejected only because the store had missed an upgrade."""
-    cause = problem.cause if isinstance(problem, UpdateRejected) else None
-    return (
-        isinstance(cause, PackingUnavailable) and await store.refresh_protocol() >= V_PACKED_ITEMS
-    )
 
 
 def write(

@@ -162,10 +162,6 @@ class Items:
         while True:
             try:
                 return await self._registers.submit(item, step, deadline_ms, may_queue=may_queue)
-            except edits.UpdateRejected as rejected:
-                if await edits.is_outdated(self._store, rejected):
-                    continue
-                raise
             except (BlockedByIntent, EnvelopeFull) as obstacle:
                 try:
                     if await self.remove_obstacle(item, obstacle, deadline_ms):

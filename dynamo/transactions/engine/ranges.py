@@ -5,7 +5,6 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from dynamo.errors import InvalidRequest
-from dynamo.protocol import V_INDEX_SCANS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.engine.background import run_all
 from dynamo.transactions.engine.catalog import ItemLocation, OpenTable
@@ -75,21 +74,18 @@ def list_envelopes(table: OpenTable, page: Page) -> list[tuple[ItemLocation, Env
 
 
 class ItemRange(NamedTuple):
-    """The unread part of a query or scan, optionally of only the items in an index."""
+    """The unread part of a query or scan."""
 
     engine: Engine
     table: OpenTable
     selection: SortRange | Segment
-    fields: IndexFields | None = None
     cursor: bytes | None = None
 
     async def read(self, limit: int, deadline_ms: float) -> RecordPage:
-        engine, table, selection, index, cursor = self
+        engine, table, selection, cursor = self
         page = await engine.store.read_page(table.items, selection, cursor, limit, deadline_ms)
         found = [(slot, decode_envelope(stored.payload or b"")) for slot, stored in page.entries]
         records = [each for _, each in await _build_records(engine, table, found, deadline_ms)]
-        if index is not None:
-            records = [each for each in records if index.find_key(each.key, each.value)]
         following = self._replace(cursor=page.cursor).read if page.cursor else None
         return RecordPage(records, following, table.items if isinstance(selection, Segment) else 0)
 
@@ -353,12 +349,7 @@ async def scan_index(
     after: Record | None,
     deadline_ms: float,
 ) -> ReadPage:
-    """Start a scan of the items in an index. `after` is the item that `segment.after` names.
-
-    Until an upgrade is finalized, it has the table's order, in which release 0.2.0 resumes it.
-    """
-    if await engine.store.refresh_protocol() < V_INDEX_SCANS:
-        return ItemRange(engine, table, segment, fields).read
+    """Start a scan of the items in an index. `after` is the item that `segment.after` names."""
     segment = segment._replace(prefix=fields.prefix)
     if after is not None:
         item, value = table.locate(after.key, after.sort_key), after.value

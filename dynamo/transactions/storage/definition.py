@@ -10,7 +10,6 @@ from msgspec import UNSET, Struct, UnsetType, json
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.model.transactional_regions import Regions
-from dynamo.protocol import V_COMPOSITE_INDEXES, V_FIELD_TYPES
 from dynamo.transactions.field_types import EXTENDED_TYPES
 from dynamo.transactions.schema import (
     Composite,
@@ -30,20 +29,12 @@ RETENTION_MS = 86_400_000
 
 StoredField = tuple[tuple[str, ...], FieldType, int | None]
 _COMPOSITE: Final = 0
-"""As `bytes_max`, it marks a key whose path has its fields in JSON. Release 0.2.0 keeps that form
-when it rewrites an entry, whereas it would drop a new member."""
+"""As `bytes_max`, it marks a key whose path has its fields in JSON."""
 _UNREADABLE: Final = b"\xc1"
-"""Starts the metadata of a table with such a key. It is invalid MessagePack, so release 0.2.0 lists
-the table, but cannot open, alter or drop it. It appears twice if a field has an extended type, with
-the same effect on releases up to 0.4.0."""
+"""Starts the stored metadata of a table with such a key, and appears twice if a field has an
+extended type. It is invalid MessagePack, so a release that lacks the feature cannot open it."""
 _EXTENDED: Final = -1
-"""As `bytes_max`, it marks a field whose path starts with its extended type. Release 0.4.0 must get
-as far as the metadata: its jobs skip a table on CannotDecode, but end on any other error."""
-FEATURES: Final = {
-    V_COMPOSITE_INDEXES: "an index key of several attributes",
-    V_FIELD_TYPES: "a field that holds a time, a UUID or a boolean",
-}
-"""The reason for each result of `find_needed_protocol`."""
+"""As `bytes_max`, it marks a field whose path starts with its extended type."""
 
 
 class IndexDefinition(Struct, frozen=True):
@@ -159,13 +150,6 @@ def has_composite_key(spec: TableSpec) -> bool:
 
 def has_extended_type(spec: TableSpec) -> bool:
     return any(field.type in EXTENDED_TYPES for field in list_declared_fields(spec))
-
-
-def find_needed_protocol(spec: TableSpec) -> int:
-    """Return the protocol that must be active for a normalized spec, or 0."""
-    if has_extended_type(spec):
-        return V_FIELD_TYPES
-    return V_COMPOSITE_INDEXES if has_composite_key(spec) else 0
 
 
 def _store_key(key: Field | Composite | str | None) -> StoredField | None:

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from dynamo.codecs.extension_types import unpack_extension
 from dynamo.codecs.values import MSGPACK, PREEMPTIBLE_MSGPACK, decode_value, encode_value
 from dynamo.errors import CannotDecode, ValueTooLarge, reraise_interrupt
-from dynamo.protocol import V_PACKED_ITEMS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
 from dynamo.util.builtin_types import encode_subclass
@@ -36,10 +35,6 @@ _MARGIN_BYTES = 10_000
 """An image this close to the limit is made smaller if possible, for a mark with long names too."""
 _PACKED_OVERHEAD_BYTES = 48_576
 """What two packed images leave free. An item beyond the tested sizes then still fits."""
-
-
-class PackingUnavailable(ValueTooLarge):
-    """The value fits only in a form that needs protocol 11."""
 
 
 class Address(Struct, array_like=True, frozen=True):
@@ -172,9 +167,7 @@ def decode_envelope(payload: bytes) -> Envelope:
     return replace(envelope, outbox=tuple(outbox))
 
 
-def encode_image(
-    value: Any, register_bytes: int, protocol: int, encoded: bytes | None = None
-) -> bytes | None:
+def encode_image(value: Any, register_bytes: int, encoded: bytes | None = None) -> bytes | None:
     """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge.
 
     `encoded` is the value in MSGPACK, if that is at hand.
@@ -190,14 +183,8 @@ def encode_image(
     if len(image) > limit - _MARGIN_BYTES and (packed := pack_item(value)) is not None:
         packed = _PACKED + packed
         fits = len(packed) <= max(limit, (register_bytes - _PACKED_OVERHEAD_BYTES) // 2)
-        is_better = fits and len(packed) < len(image)
-        if is_better and protocol >= V_PACKED_ITEMS:
+        if fits and len(packed) < len(image):
             return packed
-        if is_better and len(image) > limit:
-            raise PackingUnavailable(
-                f"the value has {len(image)} bytes when compressed; the limit is {limit} "
-                "until `dynamo upgrade finalize` has run"
-            )
     if len(image) > limit:
         raise ValueTooLarge(
             f"the value has {len(image)} bytes when compressed; the limit is {limit}"

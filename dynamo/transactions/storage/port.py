@@ -113,10 +113,6 @@ class Store(Protocol):
     """The least time for which `count_deletes` reports a deletion."""
 
     @property
-    def protocol(self) -> int:
-        """The cluster's active version is at least this."""
-
-    @property
     def partitions(self) -> int:
         """The number of the ring's partitions, on which a scan's cursor depends."""
 
@@ -165,14 +161,6 @@ class Store(Protocol):
         """Return the names of the store's tables that a restore has yet to finish."""
         return []
 
-    async def refresh_protocol(self) -> int:
-        """Bring `protocol` up to date, and return it."""
-        return self.protocol
-
-    async def has_protocol(self, needed: int) -> bool:
-        """Return whether that version is active. A negative result is never a cached one."""
-        return await self.refresh_protocol() >= needed
-
     async def has_node_upkeep(self) -> bool:
         """Return whether the nodes expire items, publish abandoned changes and run backfills."""
         return False
@@ -180,9 +168,6 @@ class Store(Protocol):
     async def is_cluster_restoring(self) -> bool:
         """Return whether a restore has closed the cluster. It may have yet to create its tables."""
         return False
-
-    async def require_support(self) -> None:
-        """Raise InvalidRequest while a node may run a release without transactional tables."""
 
     async def find_table(
         self, name: str, *, refresh: bool = False, deadline_ms: float = inf

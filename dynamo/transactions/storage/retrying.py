@@ -39,7 +39,6 @@ from dynamo.operations.backoff import Backoff
 from dynamo.operations.overload import is_disk_full
 from dynamo.operations.scheduler import ASYNCIO
 from dynamo.operations.wide_scans import read_partitions
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.quorums import count_needed
 from dynamo.ring.ring import Ring
@@ -146,7 +145,7 @@ class RetryingStore(Store):
         return self._catalog_id != current or self._rewound_ms != rewound_ms
 
     async def has_node_upkeep(self) -> bool:
-        return await self.refresh_protocol() >= V_NODE_TRANSACTIONS
+        return True
 
     def _find_current_id(self, name: str) -> int | None:
         """Ids come from here alone, so that no work spans a restore."""

@@ -17,7 +17,6 @@ from dynamo.errors import InvalidRequest, Unavailable, UnknownTable, ValueTooLar
 from dynamo.model.transactional_regions import Regions
 from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.overload import is_disk_full
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.backpressure import PAUSE_KEY
 from dynamo.transactions.engine.catalog import TableRef, unknown_table
@@ -27,11 +26,9 @@ from dynamo.transactions.errors import TableExists, TableNotReady
 from dynamo.transactions.schema import TableInfo, TableSpec, check_name, normalize_spec
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import (
-    FEATURES,
     Definition,
     IndexDefinition,
     LogDefinition,
-    find_needed_protocol,
     store_field,
     store_metadata,
 )
@@ -50,7 +47,7 @@ SWEPT_AT_ONCE_ITEMS = 256
 
 BACKFILL_PROGRESS, BACKFILL_FAILURE = "progress", "failure"
 JOBS = ("backfill", "items", "rows", BACKFILL_PROGRESS, BACKFILL_FAILURE)
-"""A table's registers in `tx-heads`: the maintainers' leases, and those of the nodes' backfill."""
+"""A table's registers in `tx-heads`: leases that earlier releases left, and the nodes' backfill."""
 
 
 class TableLifecycle:
@@ -61,7 +58,6 @@ class TableLifecycle:
 
     async def create_shared(self, regions: Regions = ()) -> None:
         """Create the shared tables. The catalog comes last, so it shows that all exist."""
-        await self._store.require_support()
         for name in (layout.LOG, layout.TOKENS, layout.HEADS, layout.COMMITS, layout.CATALOG):
             if await self._store.find_table(layout.CATALOG) and await self._store.find_table(name):
                 continue
@@ -75,8 +71,6 @@ class TableLifecycle:
             self._store.random.randbytes(16).hex(), "creating", self._store.wall_ms()
         )
         self._apply_spec(empty, spec)
-        if protocol := find_needed_protocol(spec):
-            await self._require_protocol(protocol)
         await self.create_shared(regions)
         if regions or self._store.has_regions:
             regions = await self._choose_regions(name, regions)
@@ -114,8 +108,6 @@ class TableLifecycle:
         def edit(current: Definition | None) -> Definition:
             current = _require_active(name, current)
             spec = normalize_spec(change(current.describe(name).spec))
-            if find_needed_protocol(spec) > protocol:
-                raise _ProtocolNeeded(find_needed_protocol(spec))
             if spec.indexes and not (current.indexes or has_rows_table):
                 raise _RowsTableNeeded()
             if spec.change_log and self._store.has_regions and not (current.log or own_log_id):
@@ -123,12 +115,10 @@ class TableLifecycle:
             return self._apply_spec(current, spec, own_log_id)
 
         _require_active(name, await self._catalog.read(name, self._deadline_ms()))
-        has_rows_table, protocol, own_log_id = False, 0, ""
+        has_rows_table, own_log_id = False, ""
         while True:
             try:
                 altered = await self._catalog.change(name, edit, self._deadline_ms())
-            except _ProtocolNeeded as needed:
-                await self._require_protocol(protocol := needed.args[0])
             except _RowsTableNeeded:
                 await self._store.create_table(layout.name_rows(name), strong=False)
                 has_rows_table = True
@@ -212,13 +202,6 @@ class TableLifecycle:
                         await delete_rows(self._engine, rows, build_shard_key(name, log.id, shard))
             await self._remove_logs(name, definition, former)
 
-    async def _require_protocol(self, protocol: int) -> None:
-        if not await self._store.has_protocol(protocol):
-            raise InvalidRequest(
-                f"{FEATURES[protocol]} needs protocol {protocol}; upgrade all "
-                "nodes, gateways and clients, then run `dynamo upgrade finalize`"
-            )
-
     async def _choose_regions(self, name: str, regions: Regions) -> Regions:
         """Return a new table's regions, after making sure that it can have them."""
         current = await self._catalog.read(name, self._deadline_ms())
@@ -290,7 +273,7 @@ class TableLifecycle:
         self._catalog.forget(name)
 
     async def _needs_long_sweep(self, name: str, definition: Definition) -> bool:
-        """Return whether a drop's last sweep is left to the nodes. Older ones would omit it."""
+        """Return whether a drop's last sweep is left to the nodes."""
         items = await self._store.find_table(layout.name_items(name))
         if not (items and definition.describe(name).logs):
             return False
@@ -303,7 +286,7 @@ class TableLifecycle:
                 if cursor is None:
                     return False
                 count += len(entries)
-            return await self._store.refresh_protocol() >= V_NODE_TRANSACTIONS
+            return True
         return False
 
     async def _publish_changes(self, name: str, definition: Definition) -> None:
@@ -432,10 +415,6 @@ class _RowsTableNeeded(Exception):
 
 class _LogTablesNeeded(Exception):
     """Likewise for a log in a cluster with regions."""
-
-
-class _ProtocolNeeded(Exception):
-    """Release 0.2.0 cannot read such an index, so a rollback must be impossible by then."""
 
 
 def _require_active(name: str, definition: Definition | None) -> Definition:

@@ -15,6 +15,7 @@ from dynamo.toolkit.process import offload
 from dynamo.transactions.engine import edits
 from dynamo.transactions.engine.background import TIMEOUT_MS
 from dynamo.transactions.engine.catalog import (
+    COMMITS,
     FENCE_MS,
     ItemLocation,
     OpenTable,
@@ -26,6 +27,7 @@ from dynamo.transactions.engine.ranges import list_envelopes
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.expiry import has_expired
 from dynamo.transactions.schema import Field
+from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import (
     Envelope,
@@ -58,6 +60,15 @@ class _Refusals(AbstractContextManager[object]):
             return False
         self.last = error
         return True
+
+
+async def sweep_table(engine: Engine, ref: TableRef) -> None:
+    """Do all of a table's background work."""
+    await backfill(engine, ref)
+    await sweep_items(engine, COMMITS)
+    await sweep_items(engine, ref)
+    if rows := await engine.store.find_table(layout.name_rows(ref.name)):
+        await sweep_rows(engine, ref, rows)
 
 
 async def backfill(engine: Engine, ref: TableRef) -> None:

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 
 from dynamo.config import ClusterConfig
 from dynamo.model.system_tables import CATALOG
-from dynamo.protocol import V_NODE_TRANSACTIONS
 from dynamo.toolkit.process import offload
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep
 from dynamo_node.api.node_api import Request, Response
@@ -47,7 +46,6 @@ async def run_engine(node: Node) -> AsyncIterator[NodeEngine]:
     api = ApiService(TrustedNode(node), ids, calls_max=1, is_internal=True)
     engine = NodeEngine(
         api,
-        lambda: node.kernel.state.protocol,
         lambda: node.kernel.state.ring,
         node.is_time_checked,
         node.core.clock.limit_deletion_ms,
@@ -67,8 +65,7 @@ async def _maintain(node: Node, engine: NodeEngine) -> None:
     offload.enable()
     pause_s = FIRST_POLL_S
     while True:
-        may_run = node.kernel.state.protocol >= V_NODE_TRANSACTIONS and node.core.clock.is_checked()
-        if may_run and node.table_by_name(CATALOG) and node.is_serving():
+        if node.core.clock.is_checked() and node.table_by_name(CATALOG) and node.is_serving():
             replicas = KernelReplicas(lambda: node.kernel)
             engine.upkeep = NodeUpkeep(engine.get(), replicas)
             await engine.upkeep.run()

@@ -40,7 +40,6 @@ class NodeStore(RetryingStore):
     def __init__(
         self,
         api: ApiService,
-        get_protocol: Callable[[], int],
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
         limit_deletion_ms: Callable[[int], int],
@@ -48,12 +47,12 @@ class NodeStore(RetryingStore):
     ) -> None:
         """`api` must be on a node interface that skips the guard."""
         self._api, self._strong, self._batches = api, StrongService(api), BatchService(api)
-        config, self._get_protocol = api.node.config, get_protocol
+        config = api.node.config
         self.random = Random(os.urandom(32))
         self.register_bytes = config.limits.value_bytes_max
         self.deletions_kept_ms = config.limits.retry_window_ms
         self.sort_key_bytes = config.limits.sort_key_bytes_max
-        self._is_supported, self._find_ring = False, get_ring
+        self._find_ring = get_ring
         self._is_time_checked, self._limit_deletion_ms = is_time_checked, limit_deletion_ms
         self._get_rewinds = get_rewinds
 
@@ -74,27 +73,17 @@ class NodeStore(RetryingStore):
         return self._api.node.config.partitions
 
     @property
-    def protocol(self) -> int:
-        return self._get_protocol()
-
-    @property
     def rewinds(self) -> Rewinds:
         return self._get_rewinds()
 
     def renew(self) -> NodeStore:
         return NodeStore(
             self._api,
-            self._get_protocol,
             self._find_ring,
             self._is_time_checked,
             self._limit_deletion_ms,
             self._get_rewinds,
         )
-
-    async def require_support(self) -> None:
-        if not self._is_supported:
-            await self._confirm_tables()
-            self._is_supported = True
 
     async def find_table(
         self, name: str, *, refresh: bool = False, deadline_ms: float = inf
@@ -219,14 +208,13 @@ class NodeEngine:
     def __init__(
         self,
         api: ApiService,
-        get_protocol: Callable[[], int],
         get_ring: Callable[[], Ring],
         is_time_checked: Callable[[], bool],
         limit_deletion_ms: Callable[[int], int],
         get_rewinds: Callable[[], Rewinds],
     ) -> None:
         self._engine = Engine(
-            NodeStore(api, get_protocol, get_ring, is_time_checked, limit_deletion_ms, get_rewinds)
+            NodeStore(api, get_ring, is_time_checked, limit_deletion_ms, get_rewinds)
         )
         self.upkeep: NodeUpkeep | None = None
         """Set while the node maintains transactional tables."""

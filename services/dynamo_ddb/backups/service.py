@@ -6,14 +6,13 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 from dynamo_client import Database, Unavailable
-from dynamo_client.backups.single_table import Batches, Residency, can_close_tables, has_protocol_12
+from dynamo_client.backups.single_table import Batches, Residency
 from dynamo_ddb.backups.archiving import RECHECK_S, ArchiveWorker, start_archiving
 from dynamo_ddb.backups.history import History
 from dynamo_ddb.backups.library import BackupLibrary
 from dynamo_ddb.backups.options import BackupOptions
 from dynamo_ddb.backups.snapshots import Snapshots
 from dynamo_ddb.backups.workers import BackupWorker, RestoreWorker
-from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.jobs.new_tables import NewTables
 from dynamo_ddb.jobs.runner import JobRunner
 from dynamo_ddb.jobs.store import Job, JobStore
@@ -30,7 +29,7 @@ class Backups:
     def __init__(self, database: Database, catalog: Catalog, options: BackupOptions) -> None:
         """Raises InvalidRequest or KeyUnavailable for a bad option."""
         self.residency = Residency(database, options.from_regions)
-        self._database, self._snapshots = database, Snapshots(database, self.residency)
+        self._snapshots = Snapshots(database, self.residency)
         self.library = BackupLibrary(database, catalog, options)
         self.buckets = BucketPolicy(options)
         self.store = JobStore(catalog.transactions, self.residency)
@@ -54,18 +53,6 @@ class Backups:
         if options.location:
             return self.jobs.run, self._run_upkeep, self._follow_other_regions
         return (self.jobs.run,) if options.buckets else ()
-
-    async def require_protocol(self) -> None:
-        """Gateways and nodes of release 0.2.0 would serve a half-restored table."""
-        if not await can_close_tables(self._database):
-            raise ValidationException(
-                "Backups, restores, exports and imports need protocol 11; upgrade every node and "
-                "gateway, and run `dynamo upgrade finalize`"
-            )
-
-    async def are_gateways_upgraded(self) -> bool:
-        """Until then one of release 0.3.0 may take over a job, and cannot clear `awaits_backup`."""
-        return await has_protocol_12(self._database)
 
     async def _run_upkeep(self) -> None:
         await asyncio.sleep(FIRST_UPKEEP_S)

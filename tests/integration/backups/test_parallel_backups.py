@@ -36,8 +36,12 @@ async def test_processes_extend_an_old_encrypted_chain_while_a_node_stops(
             await cluster.stop("n2")
             return await run_jobs(*arguments, **options)
 
+        async def store_without_roots(self: Any, db: Any, snapshot: Any, _: Any, report: Any):
+            await snapshot.read_floors()
+            await self._store_ranges(db, snapshot, None, 1, report)
+
         with monkeypatch.context() as released:  # no roots, no extents, and only digests
-            released.setattr(writer, "V_PARALLEL_BACKUPS", 99)
+            released.setattr(writer._BackupWriter, "store_items", store_without_roots)
             released.setattr(streams, "PART_BYTES", 4096)
             released.setattr(ranges, "build_entry", lambda *item: build_entry(*item)[:DIGEST_BYTES])
             old = await back_up(0, range(200), 1)

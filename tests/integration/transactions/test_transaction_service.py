@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from clusters.secure_cluster import TIMEOUT_MS, SecureCluster, secure_cluster
+from samples.direct_grant_samples import list_direct_grants
 from typer.testing import CliRunner
 
 from dynamo.transactions.dynamodb.definition import TableDefinition
@@ -28,7 +29,6 @@ from dynamo_client import (
     UnknownTable,
 )
 from dynamo_client.cli import app
-from dynamo_client.transactions.direct_grants import list_direct_grants
 
 pytestmark = pytest.mark.slow
 

@@ -1,7 +1,6 @@
 """A mapping's `pop` and `expire` have one result, whatever other writers and the network do."""
 
 import asyncio
-from collections import Counter
 from contextlib import suppress
 from random import Random
 
@@ -10,7 +9,6 @@ from mutations.request_rules import expect_detection
 from scenarios.cluster_simulation.seeds import Family, Setup, run_setup
 from scenarios.request_simulation.scenario import CLUSTER, Plan
 from scenarios.request_simulation.workload import PATHS
-from simulator.older_protocols import Releases
 from simulator.simulated_loop import Simulation
 from simulator.simulated_regions import STOCK, RegionSimulation
 
@@ -147,25 +145,6 @@ def test_a_watch_sees_a_pop_and_a_shortened_ttl_that_then_ends():
         assert [each.values for each in seen] == [[], [2], [2], []]
 
     Simulation(0, CLUSTER).run(scenario)
-
-
-@pytest.mark.parametrize("old_nodes", [("n2",), ("n9",)], ids=["old owner", "not finalized"])
-def test_an_older_cluster_gets_conditional_writes(old_nodes):
-    async def scenario(simulation, db):
-        mapping = db.mapping("strong")
-        await mapping.set("k", 1)
-        for hours in 2, 3, 1:
-            assert await mapping.expire("k", hours * HOUR_S)
-            assert await count_hours_left(db, "k") == hours
-        assert Counter(await asyncio.gather(*[mapping.pop("k", 0) for _ in range(3)]))[1] == 1
-        assert not await mapping.expire("k", HOUR_S)
-
-    releases = Releases(14, old_nodes)
-    with releases.apply(Counter()), pytest.MonkeyPatch.context() as patch:
-        patch.delattr(edits, "_judge")  # no proposer may apply an edit
-        simulation = Simulation(0, CLUSTER)
-        simulation.get_protocol = releases.get_protocol
-        simulation.run(scenario)
 
 
 def test_full_disks_admit_edits():

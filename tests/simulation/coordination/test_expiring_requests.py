@@ -1,4 +1,4 @@
-"""What a request that expires costs its caller: slow links, lost links and older nodes."""
+"""What a request that expires costs its caller: slow links and lost links."""
 
 import asyncio
 
@@ -6,7 +6,6 @@ import pytest
 from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.messages.security import POLICY_COMMAND
-from dynamo.protocol import PROTOCOL_15, PROTOCOL_16
 from dynamo.testing.cluster.network import Connection
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, Unavailable
@@ -17,11 +16,8 @@ pytestmark = pytest.mark.slow
 SHAPE = ScenarioConfig(nodes=3, spares=0, partitions=4)
 
 
-@pytest.mark.parametrize(
-    ("protocol", "appended"), [(PROTOCOL_15, [()]), (PROTOCOL_16, [(EXPIRY_MS,), (2 * EXPIRY_MS,)])]
-)
 def test_a_command_succeeds_over_a_link_that_is_slower_than_its_expiry(
-    protocol: int, appended: list[tuple], monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def record(link, side, messages, **options):
         sent.extend(each[4:] for each in messages if each[0] == POLICY_COMMAND)
@@ -34,9 +30,8 @@ def test_a_command_succeeds_over_a_link_that_is_slower_than_its_expiry(
 
     send, sent, simulation = Connection.send, [], Simulation(0, SHAPE)
     monkeypatch.setattr(Connection, "send", record)
-    simulation.get_protocol = lambda _: protocol
     simulation.run(scenario)
-    assert sent == appended
+    assert sent == [(EXPIRY_MS,), (2 * EXPIRY_MS,)]
 
 
 def test_a_lost_link_is_reported_when_the_command_expires() -> None:

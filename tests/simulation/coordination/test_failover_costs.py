@@ -15,7 +15,6 @@ from dynamo.coordination.writes.building import limits as record_limits
 from dynamo.limits import Limits, Timing
 from dynamo.messages.strong import ACCEPT_REQUEST
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import PROTOCOL_17
 from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
@@ -424,14 +423,12 @@ def test_a_context_covers_its_siblings_after_puts_beyond_the_limit(seen: int) ->
     Simulation(0, FEW_SIBLINGS).run(scenario)
 
 
-@pytest.mark.parametrize(("is_upgraded", "limit"), [(True, 40), (False, 4)])
-def test_a_cart_is_full_at_its_higher_limit_until_an_update(is_upgraded: bool, limit: int) -> None:
+def test_a_cart_is_full_at_its_higher_limit_until_an_update() -> None:
+    limit = 40
+
     async def scenario(simulation: Simulation, db: Database) -> None:
         carts = db.table("siblings", merge=unite)
         await simulation.passing(50)
-        if not is_upgraded:
-            for peer in db._router.links.peers.values():
-                peer.link.version = PROTOCOL_17
         for product in range(limit):
             await carts.put("k", [product])
         with pytest.raises(TooManySiblings, match=r"update\(key"):

@@ -16,7 +16,6 @@ from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import PUT
 from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
 from dynamo.model.types import TableId
-from dynamo.protocol import V_HEDGED_PUTS, V_TOUCH_IDS
 from dynamo.testing.cluster.node import Process
 from dynamo.testing.cluster.store import OPTIONS
 from dynamo.testing.runner.scenario import ScenarioConfig
@@ -157,13 +156,8 @@ def test_a_new_client_does_not_wait_long_for_a_frozen_node(monkeypatch: pytest.M
     Simulation(0, CONFIG).run(scenario)
 
 
-@pytest.mark.parametrize(
-    ("name", "protocol"),
-    [("get and touch", V_TOUCH_IDS), ("batch put", V_HEDGED_PUTS), ("strong put", V_HEDGED_PUTS)],
-)
-def test_a_write_leaves_early_only_if_the_nodes_make_its_late_copy_harmless(
-    name: str, protocol: int
-) -> None:
+@pytest.mark.parametrize("name", ["get and touch", "batch put", "strong put"])
+def test_a_write_whose_late_copy_is_harmless_leaves_early(name: str) -> None:
     async def count_failovers(simulation: Simulation, db: Database) -> int:
         await load_keys(db)
         for node in simulation.cluster.machines:
@@ -173,10 +167,7 @@ def test_a_write_leaves_early_only_if_the_nodes_make_its_late_copy_harmless(
             route.wan_ms = 0.0
         return db._router.calls.hedging.hedges
 
-    for offered in (protocol - 1, protocol):
-        simulation = Simulation(0, CONFIG._replace(nodes=3))
-        simulation.get_protocol = {"n1": protocol, "n2": protocol, "n3": offered}.__getitem__
-        assert bool(simulation.run(count_failovers)) == (offered == protocol)
+    assert Simulation(0, CONFIG._replace(nodes=3)).run(count_failovers)
 
 
 def test_a_slow_cluster_still_replaces_a_frozen_coordinator() -> None:

@@ -12,7 +12,6 @@ from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
 from dynamo.records.codec import decode_record
 from dynamo.testing.runner.scenario import TABLES, ScenarioConfig
 from dynamo_client import MSGPACK, Database, Write
@@ -252,32 +251,6 @@ def test_an_owner_that_the_client_has_lost_does_not_delay_the_hedge(is_batch: bo
         assert (await table.get("k")).values == [1]
 
     Simulation(0, CONFIG).run(scenario)
-
-
-def test_a_lost_owner_that_may_have_been_rolled_back_prevents_hedging(monkeypatch) -> None:
-    async def scenario(simulation: Simulation, db: Database) -> None:
-        table, (first, _, third) = db.table("cart"), list_owners(db, "cart")
-        await simulation.passing(50)
-        simulation.cluster.machines[third].kill()
-        await simulation.passing(1500)
-        simulation.cluster.network.route(CLIENT, first).wan_ms = 60.0
-        await table.put("k", 1, ttl="1h")
-        assert count_hedges(db) == 0
-
-    monkeypatch.setattr("dynamo.membership.upgrade.PROTOCOL_MAX", PROTOCOL_14)
-    Simulation(0, CONFIG).run(scenario)
-
-
-def test_an_owner_of_an_earlier_release_prevents_hedging() -> None:
-    async def scenario(simulation: Simulation, db: Database) -> None:
-        await simulation.passing(50)
-        simulation.cluster.network.route(CLIENT, list_owners(db, "cart")[0]).wan_ms = 60.0
-        await db.table("cart").put("k", 1)
-        assert count_hedges(db) == 0
-
-    simulation = Simulation(0, CONFIG._replace(nodes=3))
-    simulation.get_protocol = lambda node: PROTOCOL_14 if node == "n3" else PROTOCOL_MAX
-    simulation.run(scenario)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """A delayed attempt of a touch extends no later write, and a touch misses no earlier one."""
 
 import asyncio
-from collections import Counter
 
 import pytest
 from mutations.request_rules import expect_detection
@@ -17,7 +16,6 @@ from scenarios.request_simulation.retirements import (
 )
 from scenarios.request_simulation.scenario import CLUSTER, Plan
 from scenarios.request_simulation.workload import PATHS
-from simulator.older_protocols import Releases
 from simulator.simulated_loop import Simulation
 from simulator.simulated_regions import STOCK, RegionSimulation
 
@@ -25,7 +23,6 @@ from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_RESPONSE, STRONG_TOUCH, StrongTouch
 from dynamo.messages.ttl import GET_AND_TOUCH, TOUCH
 from dynamo.model.hlc import LOGICAL_BITS
-from dynamo.protocol import PROTOCOL_15, PROTOCOL_16
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.network import Connection
 from dynamo.testing.workloads.calls import Calls
@@ -33,8 +30,8 @@ from dynamo.testing.workloads.calls import Calls
 pytestmark = pytest.mark.slow
 
 FIVE = CLUSTER._replace(nodes=5)
+TOUCHES = TOUCH, GET_AND_TOUCH, STRONG_TOUCH
 METHODS = "touch", "get_and_touch"
-RELEASED_LENGTHS = {TOUCH: 9, GET_AND_TOUCH: 10, STRONG_TOUCH: 9}
 
 
 class Interceptor:
@@ -44,14 +41,14 @@ class Interceptor:
         self.touches, self.held, self._matches, self._send = [], None, None, Connection.send
         patch.setattr(Connection, "send", lambda *sent, **options: self._filter(*sent, **options))
 
-    def hold_next(self, matches=lambda message: message[0] in RELEASED_LENGTHS):
+    def hold_next(self, matches=lambda message: message[0] in TOUCHES):
         self.held, self._matches = None, matches
 
     def deliver(self):
         self._send(*self.held)
 
     def _filter(self, link, side, sent, **options):
-        self.touches += [each for each in sent if each[0] in RELEASED_LENGTHS]
+        self.touches += [each for each in sent if each[0] in TOUCHES]
         if self._matches and any(map(self._matches, sent)):
             self.held, self._matches = (link, side, sent), None
         else:
@@ -180,23 +177,7 @@ def test_a_late_renewal_does_not_prolong_a_lease(network):
     Simulation(0, FIVE).run(scenario)
 
 
-def test_an_earlier_release_gets_touches_in_its_own_form(network):
-    async def scenario(simulation, db):
-        for name in "strong", "lww":
-            for method in METHODS:
-                await write(db, name, method, "valid")
-                assert await touch(db, name, method, method)
-                assert await read_units(db, name, method) == LONG
-
-    releases, simulation = Releases(PROTOCOL_15, ("n1", "n2", "n3")), Simulation(0, CLUSTER)
-    simulation.get_protocol = releases.get_protocol
-    with releases.apply(Counter()):
-        simulation.run(scenario)
-    assert {(each[0], len(each)) for each in network.touches} == RELEASED_LENGTHS.items()
-
-
-@pytest.mark.parametrize("protocol", [PROTOCOL_15, PROTOCOL_16])
-def test_a_forwarded_touch_keeps_its_id_once_every_node_accepts_it(protocol, network):
+def test_a_forwarded_touch_keeps_its_id(network):
     async def scenario(simulation, db):
         await db.strong("stock").put("k", 7, ttl="1h")
         calls, responses = Calls(simulation.cluster, "c-ap"), []
@@ -207,13 +188,7 @@ def test_a_forwarded_touch_keeps_its_id_once_every_node_accepts_it(protocol, net
         await simulation.until(lambda: len(responses) == 9)
         return {each.expires_ms for each in responses}
 
-    with Releases(protocol).apply(Counter()):
-        expiries = RegionSimulation().run(scenario)
-    if protocol == PROTOCOL_16:
-        assert len(expiries) == 1
-    else:
-        forwarded = [each for each in network.touches if each[2] < 1000]
-        assert {len(each) for each in forwarded} == {RELEASED_LENGTHS[STRONG_TOUCH]}
+    assert len(RegionSimulation().run(scenario)) == 1
 
 
 def run_retirements(seed):

@@ -1,17 +1,11 @@
-"""`get_and_touch` under faults, in sessions and against older nodes."""
-
-from collections import Counter
+"""`get_and_touch` under faults and in sessions."""
 
 import pytest
 from mutations.mutation import Mutation, apply_mutation
 from mutations.ttl import TOUCHING_READS
-from scenarios.request_simulation.scenario import CLUSTER
-from simulator.older_protocols import Releases
-from simulator.simulated_loop import Simulation
 from simulator.simulated_regions import RegionSimulation
 
 from dynamo.coordination.writes import touch
-from dynamo.strong import register
 from dynamo.testing.runner.scenario import Scenario
 
 pytestmark = pytest.mark.slow
@@ -52,27 +46,6 @@ async def use_table(db, table):
         assert await table.expires_at("k") == item.expires_at
     await table.delete("k")
     assert not await table.get_and_touch("k", ttl=HOUR_S)
-
-
-@pytest.mark.parametrize(
-    "old_nodes", [("n1", "n2", "n3"), ("n2",), ("n9",)], ids=["old", "mixed", "not finalized"]
-)
-def test_an_older_cluster_gives_the_same_results(old_nodes, monkeypatch):
-    async def scenario(simulation, db):
-        for table in db.table("siblings"), db.table("lww"), db.strong("strong"):
-            await use_table(db, table)
-
-    def touch_without_the_value(*arguments):
-        after, outcome = apply_touch(*arguments)
-        return after, outcome._replace(payload=None, expires_ms=0)
-
-    apply_touch, releases = register._apply_touch, Releases(14, old_nodes)
-    monkeypatch.setattr(register, "_apply_touch", touch_without_the_value)
-    monkeypatch.delattr(touch, "confirms_copy")  # no touch may skip its read
-    with releases.apply(Counter()):
-        simulation = Simulation(0, CLUSTER)
-        simulation.get_protocol = releases.get_protocol
-        simulation.run(scenario)
 
 
 def test_tables_in_several_regions():

@@ -11,7 +11,6 @@ from simulator.simulated_loop import ClientProcess, Simulation
 
 from dynamo.config import TableConfig
 from dynamo.model.types import TableId
-from dynamo.protocol import PROTOCOL_13
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, LockHeld, connect
 from dynamo_client._cluster import slow_nodes
@@ -230,16 +229,6 @@ def test_waiters_leave_a_node_that_hangs(kind: str) -> None:
         await running
         assert max(crowd.waits_ms) < 1000
 
-    simulate(kind, scenario)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_clients_of_older_nodes_retry_with_backoff(kind: str, monkeypatch: Any) -> None:
-    async def scenario(crowd: Crowd) -> None:
-        crowd.sim.get_protocol = lambda _: PROTOCOL_13
-        await crowd.run(await crowd.connect(3), 3)
-
-    monkeypatch.delattr(contender, "TurnCall")
     simulate(kind, scenario)
 
 

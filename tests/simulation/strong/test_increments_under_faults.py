@@ -9,7 +9,6 @@ from mutations.request_rules import expect_detection
 from scenarios.cluster_simulation.seeds import Family, Setup, run_setup
 from scenarios.request_simulation.scenario import CLUSTER, Plan
 from scenarios.request_simulation.workload import PATHS
-from simulator.older_protocols import Releases
 from simulator.simulated_loop import Simulation
 from simulator.simulated_regions import STOCK, RegionSimulation
 
@@ -37,14 +36,6 @@ def test_sums_are_linearizable(faults: tuple[str, ...]) -> None:
     assert not result.violation
     assert result.counts["client, increments: acknowledged"]
     assert result.counts["real client's messages: StrongIncrement"]
-
-
-@pytest.mark.parametrize("old_nodes", [("n2",), ("n9",)], ids=["old owner", "not finalized"])
-def test_older_cluster_gets_updates(old_nodes: tuple[str, ...]) -> None:
-    result = run_setup(build_setup(0, "loss")._replace(releases=Releases(13, old_nodes)))
-    assert not result.violation
-    assert result.counts["client, increments: acknowledged"]
-    assert not result.counts["ApiService, increments: acknowledged"]
 
 
 def test_ignored_receipt_is_detected() -> None:

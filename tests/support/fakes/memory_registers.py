@@ -16,7 +16,6 @@ from zlib import crc32
 from timing.virtual_loop import passing, run_virtually
 
 from dynamo.errors import Code, Failure, UnknownTable, ValueTooLarge
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.transactions.storage.port import (
     ABSENT,
     Page,
@@ -64,7 +63,7 @@ class MemoryCluster:
 
 class MemoryStore(Store):
     register_bytes, deletions_kept_ms = 1 << 20, 10_000
-    protocol, partitions = PROTOCOL_MAX, 1
+    partitions = 1
 
     def __init__(self, cluster: MemoryCluster, faults: float) -> None:
         self._cluster, self.faults = cluster, faults
@@ -79,9 +78,6 @@ class MemoryStore(Store):
 
     def wall_ms(self) -> int:
         return EPOCH_MS + int(self.now_ms())
-
-    async def require_support(self) -> None:
-        """There are no older nodes."""
 
     async def find_table(
         self, name: str, *, refresh: bool = False, deadline_ms: float = inf

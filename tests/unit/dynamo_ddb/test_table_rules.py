@@ -40,7 +40,6 @@ from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo_client import RAW, Field, Index, InvalidRequest, TableSpec, sync
 from dynamo_client.backups.single_table import TableArchive
 from dynamo_client.cli import app
-from dynamo_ddb.backups import workers
 from dynamo_ddb.backups.options import temporary_backups
 from dynamo_ddb.operations.backups import on_demand, sources
 from dynamo_ddb.threaded import ThreadedGateway
@@ -452,22 +451,6 @@ def test_a_deletion_that_a_released_gateway_began_is_finished(site: Site) -> Non
     with holding_backups():
         site.ddb.delete_table(TableName=name)
         Embedded(site).alter(name, as_released)
-    poll(lambda: name not in site.db.transactions.list_tables())
-
-
-def test_a_released_gateway_can_finish_a_deletion_until_the_upgrade_is_finalized(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def deny(_: object) -> bool:
-        return False
-
-    async def skip(*_: object) -> None:
-        """Release 0.3.0 drops the table without this step."""
-
-    name = site.create(RECOVERED)
-    monkeypatch.setattr("dynamo_ddb.backups.service.has_protocol_12", deny)
-    monkeypatch.setattr(workers, "allow_drop", skip)
-    site.ddb.delete_table(TableName=name)
     poll(lambda: name not in site.db.transactions.list_tables())
 
 

@@ -13,7 +13,6 @@ from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE, BatchResponse
 from dynamo.messages.kv import PUT, failed
 from dynamo.messages.strong import STRONG_PUT
 from dynamo.model.types import Instant
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import operation_stamp
 from dynamo.records.restamping import refuse_old_write
 from dynamo.testing.cluster.in_memory import WALL_MS
@@ -63,7 +62,7 @@ def api(node: FailingApi) -> ApiService:
 
 @pytest.fixture
 def store(node: FailingApi, api: ApiService) -> NodeStore:
-    return NodeStore(api, lambda: PROTOCOL_MAX, lambda: node.ring, lambda: True, lambda ms: ms)
+    return NodeStore(api, lambda: node.ring, lambda: True, lambda ms: ms)
 
 
 async def put(api: ApiService, write: ItemWrite) -> Any:

@@ -127,7 +127,6 @@ async def test_limits_and_cluster_state(store, cluster):
     slot, largest = Slot(await create(store, "large", True), b"k"), b"x" * store.register_bytes
     assert (await store.swap(slot, largest, 0, soon(store)))[0]
     assert (await store.read(slot, soon(store))).payload == largest
-    assert await store.refresh_protocol() == cluster.node("n1").kernel.state.protocol
     assert await store.has_node_upkeep()
     assert not await store.is_cluster_restoring()
     assert (store.list_restoring(), store.is_superseded()) == ([], False)

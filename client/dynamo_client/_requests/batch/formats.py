@@ -13,7 +13,6 @@ from dynamo.messages.register_reads import (
     VALUES_AGAIN,
 )
 from dynamo.model.types import ItemKey
-from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_READS
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.wire import Message
 
@@ -24,8 +23,6 @@ Unpacked: TypeAlias = tuple[Sequence[Any], Sequence[Any], Sequence[int]]
 class ReadFormat(NamedTuple):
     """`brief` is the number of leading items of which only the version is wanted."""
 
-    protocol: int
-    """What an owner's link must support."""
     may_mix: bool
     """Whether one message can ask for both versions and values."""
     pack: Callable[[int, tuple[ItemKey, ...], int, int, bool], Message]
@@ -73,9 +70,7 @@ def _measure_register(outcome: Any) -> int:
     return len(outcome[0] or b"") if type(outcome) is tuple else 0
 
 
-RECORDS: Final = ReadFormat(PROTOCOL_MIN, True, _pack_gets, _unpack_records, _measure_record)
+RECORDS: Final = ReadFormat(True, _pack_gets, _unpack_records, _measure_record)
 """A value is a record, or None if there is none. Its version is its digest."""
-REGISTERS: Final = ReadFormat(
-    V_REGISTER_READS, False, _pack_register_gets, _unpack_votes, _measure_register
-)
+REGISTERS: Final = ReadFormat(False, _pack_register_gets, _unpack_votes, _measure_register)
 """A value is the tuple of `register_read.Outcome`. Its version is its ballot."""

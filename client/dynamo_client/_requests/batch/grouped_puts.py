@@ -8,7 +8,6 @@ from typing import Any
 
 from dynamo.messages.strong import BATCHED_VALUE_BYTES_MAX
 from dynamo.model.types import OperationId
-from dynamo.protocol import V_STRONG_BATCHES
 from dynamo_client._cluster.calls import Call
 from dynamo_client._cluster.peer import IN_FLIGHT_MAX, Peer
 from dynamo_client._cluster.router import Router, pick_available
@@ -72,8 +71,7 @@ class _PutGroup(Group):
 
 def _may_group(peer: Peer, payload: bytes | None) -> bool:
     """A node that has rejected a write is probed with a single one."""
-    link = peer.link
-    if link is None or link.version < V_STRONG_BATCHES or peer.refusal_ms:
+    if peer.link is None or peer.refusal_ms:
         return False
     if peer.in_flight + GROUP_ITEMS_MAX > IN_FLIGHT_MAX:  # a whole group might not fit
         return False

@@ -71,8 +71,6 @@ _LOST_TO_FUTURE: Final = Failure(
 )
 """Sends a write on to `put`, which orders it after that value."""
 _PUT_RESPONSE_TYPES: Final = (int, int, bytes, int, int)
-_OLD_PUT_RESPONSE_TYPES: Final = _PUT_RESPONSE_TYPES[:-1]
-"""Before protocol 12."""
 
 WriteResult: TypeAlias = bytes | DynamoError
 """A write's new context or its error."""
@@ -410,8 +408,8 @@ class BatchOperations(Operations):
             response: tuple[Any, ...] = results[at]
             if (
                 has_types(response, _PUT_RESPONSE_TYPES, _PUT_RESPONSE_TYPES)
-                or has_types(response, _OLD_PUT_RESPONSE_TYPES, _OLD_PUT_RESPONSE_TYPES)
-            ) and response[0] == PUT_RESPONSE:
+                and response[0] == PUT_RESPONSE
+            ):
                 key, sort_key = places.pairs[at]
                 clock.wrote((id, key, sort_key), response[3], now_ms)
                 results[at] = response[2]

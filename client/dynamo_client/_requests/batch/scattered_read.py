@@ -223,12 +223,10 @@ class ScatteredRead:
             self._send(peer, for_versions[peer], for_values[peer], now_ms, is_repeat=False)
 
     def _rank_healthy(self, peers: Iterable[Peer], now_ms: float) -> list[Peer]:
-        protocol = self._format.protocol
         healthy = [
             peer
             for peer in peers
             if peer.link is not None
-            and peer.link.version >= protocol
             and peer.in_flight < IN_FLIGHT_MAX
             and not (peer.is_ejected or (peer.waiting_since_ms and peer.is_silent(now_ms)))
         ]
@@ -324,11 +322,7 @@ class ScatteredRead:
         if self.prefers_first_owners:
             order = self._router.owners(partition, table.serving)
             ranked.sort(key=lambda peer: (peer.is_suspect(now_ms), peer.rtt_ms, order.index(peer)))
-        usable = {
-            peer.node: peer
-            for peer in ranked
-            if peer.link is not None and peer.link.version >= self._format.protocol
-        }
+        usable = {peer.node: peer for peer in ranked if peer.link is not None}
         chosen = self._find_quorum(at).choose(counted, [*usable, *overdue])
         return None if chosen is None else [usable[node] for node in chosen if node in usable]
 

@@ -26,7 +26,6 @@ from dynamo.messages.strong import (
 from dynamo.model.types import OperationId
 from dynamo.operations.bulk_pacer import weigh
 from dynamo.operations.retries import MARGIN_MS
-from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.strong.register import Verdict
 from dynamo.wire import Link, Message
 from dynamo_client._cluster.attempt import Attempt
@@ -151,7 +150,7 @@ class StrongPutBatch:
         router, peer, count = self._router, self._peer, len(self._rows)
         link = self._link = peer.link
         may_send = now_ms < self.deadline_ms and peer.in_flight + count <= IN_FLIGHT_MAX
-        if link is None or link.version < V_STRONG_BATCHES or not may_send:
+        if link is None or not may_send:
             self._calls.finish(self, NOT_SENT)
             return
         self._attempt = Attempt(peer, now_ms, router.allow_for_wan_ms(self._table), True)
@@ -211,7 +210,7 @@ class StrongPutBatch:
             self.deadline_ms,
             attempt.distance_ms,
             ITEM_ALLOWANCE_MS * attempt.slots,
-            may_leave_early=is_early_retry_safe(self._router, self._router.links.peers.values()),
+            may_leave_early=is_early_retry_safe(self._router),
             may_be_queued=may_wait_for_rounds(self._table, attempt.peer),
             requests=1 if self._waiters is None else attempt.slots,
         )

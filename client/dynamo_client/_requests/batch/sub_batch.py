@@ -11,10 +11,8 @@ from typing import Any
 
 from dynamo.errors import Code, Failure, ProtocolViolation
 from dynamo.messages.batch import BATCH_PUT, BATCH_RESPONSE
-from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.kv import Failed, ReplicaRefused, failure_of
 from dynamo.messages.registry import parse
-from dynamo.protocol import V_PARTIAL_READS
 from dynamo.wire import Message
 from dynamo_client._cluster.attempt import Attempt, record_refusal
 from dynamo_client._cluster.calls import Calls
@@ -70,11 +68,7 @@ class SubBatch:
             return
         self._was_ejected = self.peer.is_ejected
         self._attempt = Attempt(self.peer, now_ms, self._distance_ms, self._kind == BATCH_PUT)
-        link = self.peer.link
-        request = (self._kind, self.id, *self.body)
-        if link.version < V_PARTIAL_READS:
-            request = downgrade_request(request, link.version)
-        link.send(request)
+        self.peer.link.send((self._kind, self.id, *self.body))
         left_ms = self.deadline_ms - now_ms
         self._calls.wake(self, now_ms + min(self._calls.compute_probe_delay_ms(left_ms), left_ms))
 
@@ -132,7 +126,7 @@ class SubBatch:
             _, epoch, table_id, writes, *_ = self.body
             table = router.view.tables.get(table_id)
             is_safe &= table is not None and epoch == router.view.ring.epoch
-            is_safe &= is_early_retry_safe(router, router.links.peers.values())
+            is_safe &= is_early_retry_safe(router)
             for _, _, _, payload, _, _, ttl_ms in writes:
                 if table is not None:
                     size_ms += compute_write_allowance_ms(table, payload)

@@ -20,7 +20,6 @@ from typing import NamedTuple, TypeAlias
 
 from dynamo.messages.turns import GRANTED_AFTER_WAIT, HEARTBEAT_MS
 from dynamo.operations.backoff import Backoff
-from dynamo.protocol import V_TURNS
 from dynamo.ring import partition_of, token_of
 from dynamo_client._cluster.calls import OPEN_MAX
 from dynamo_client._cluster.connections import JITTER
@@ -207,7 +206,7 @@ class Contender:
         return True
 
     def _build_call(self, wait_ms: float) -> TurnCall | None:
-        """Address the node that coordinates the item's writes, if it has queues."""
+        """Address the node that coordinates the item's writes."""
         router, now_ms = self._history.router, self._calls.now_ms()
         name, key, sort_key = self.item
         table = router.view.by_name.get(name)
@@ -220,7 +219,7 @@ class Contender:
         if self._is_contended or self._history.is_contended(self.item):
             peer = _choose_common_node(router, owners, now_ms)
         peer = peer or pick_available(owners, (), now_ms, to_write=True)
-        if peer is None or peer.link is None or peer.link.version < V_TURNS:
+        if peer is None or peer.link is None:
             return None
         usual_ms = TURN_REQUESTS * self._calls.median_ms + router.allow_for_wan_ms(table)
         hold_ms = TURN_MS + max(usual_ms, min(2 * self._attempt_ms, SLOW_ATTEMPT_MS_MAX))

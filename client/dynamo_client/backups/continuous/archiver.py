@@ -28,7 +28,6 @@ from dynamo_client.backups.continuous.node_logs import (
     name_archive,
     read_clock_ms,
     report_trial,
-    require_protocol,
 )
 from dynamo_client.backups.continuous.periods import LAG_MS_MAX, MARKING_MS_MAX, Span, to_datetime
 from dynamo_client.backups.continuous.points import PointMarker
@@ -43,6 +42,7 @@ from dynamo_client.backups.keys import (
     choose_keyring,
     load_optional_keyring,
 )
+from dynamo_client.backups.processes.pool import choose_processes
 from dynamo_client.backups.regions.plan import RegionFilter
 from dynamo_client.backups.repository.catalog import Catalog
 from dynamo_client.backups.repository.clusters import Clusters, Identity, Store, identify
@@ -50,7 +50,7 @@ from dynamo_client.backups.repository.layout import SUMMARY, Backup, decode_back
 from dynamo_client.backups.repository.locations import MANIFEST, open_location
 from dynamo_client.backups.repository.retention import Retention, prune_after_backup
 from dynamo_client.backups.repository.spans import DamagedLog, Stream, Summary, read_summary
-from dynamo_client.backups.repository.writer import FULL_EVERY, check_processes, take_backup
+from dynamo_client.backups.repository.writer import FULL_EVERY, take_backup
 from dynamo_client.backups.restoring.restore_control import fetch_topology
 from dynamo_client.backups.snapshots.manifest import Manifest
 from dynamo_client.database import Database
@@ -141,8 +141,7 @@ class Archiver:
         """
         async with AsyncExitStack() as stack:
             self._db = db = await self._connect(stack)
-            await require_protocol(db)
-            await check_processes(db, self._processes)
+            choose_processes(db, self._processes, 0)  # refuses a wrong number before any work
             keyring = await choose_keyring(db, self._key_file, self._plaintext)
             self._logs = NodeLogs(db, self._archive, self._describe_progress)
             marker = PointMarker(db, self._logs, self._archive, self._from_regions, bool(keyring))

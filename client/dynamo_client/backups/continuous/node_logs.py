@@ -38,10 +38,9 @@ from dynamo.messages.archive import (
 )
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import V_BACKUP_REPORTS, V_CONTINUOUS_BACKUP
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client._cluster.view import View
-from dynamo_client.backups.users import filter_by_version
+from dynamo_client.backups.users import list_linked
 from dynamo_client.database import Database
 
 STEP_TIMEOUT_MS = HOLD_MS / 3
@@ -91,7 +90,6 @@ class NodeLogs:
 
     async def renew(self, nodes: Collection[NodeId]) -> Positions:
         """Take or renew the lease on the nodes that respond. Raises LeaseLost, DynamoError."""
-        nodes = filter_by_version(self._db, nodes, V_CONTINUOUS_BACKUP, or_unlinked=True)
         found = await self._send_step(RENEW, nodes)
         self._require_oldest(found)
         free = [node for node, each in found.items() if each.archiver != self._name]
@@ -117,7 +115,7 @@ class NodeLogs:
         self, bodies: Mapping[NodeId, tuple[object, ...]], valid_ms: int
     ) -> None:
         """Send each node its `ReportTables`, from `problem` to `is_standby`."""
-        nodes = filter_by_version(self._db, bodies, V_BACKUP_REPORTS)
+        nodes = list_linked(self._db, bodies)
         reports = {node: (self._archive, *bodies[node], valid_ms) for node in nodes}
         await _ask_all(self._db, REPORT_TABLES, reports)
 
@@ -145,8 +143,8 @@ async def stop_archive(db: Database, archive: str) -> list[NodeId]:
 
 async def report_trial(db: Database, archive: str, failure: str, due_in_ms: int) -> None:
     """Send a `ReportTrial` to the nodes that can be reached. Raises DynamoError."""
-    if not (nodes := filter_by_version(db, db.view().rings.members, V_BACKUP_REPORTS)):
-        warn(archive, "no node can record the trial restore for `doctor`; start or upgrade them")
+    if not (nodes := list_linked(db, db.view().rings.members)):
+        warn(archive, "no node can record the trial restore for `doctor`; start them")
     body = archive, shorten_problem(failure), due_in_ms
     await _ask_all(db, REPORT_TRIAL, dict.fromkeys(nodes, body))
 
@@ -186,15 +184,6 @@ async def _ask_all(
         elif not isinstance(result, Unavailable):
             raise result
     return positions
-
-
-async def require_protocol(db: Database) -> None:
-    """Raise InvalidRequest if nodes respond, but cannot serve their logs yet."""
-    if 0 < await db.active_protocol() < V_CONTINUOUS_BACKUP:
-        raise InvalidRequest(
-            "continuous backup needs protocol 11; upgrade every node, then run "
-            "`dynamo upgrade finalize`"
-        )
 
 
 def read_clock_ms(db: Database) -> int:

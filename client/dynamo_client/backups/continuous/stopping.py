@@ -2,13 +2,12 @@
 
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client._cluster.statuses import fetch_statuses
-from dynamo_client.backups.continuous.node_logs import name_archive, require_protocol, stop_archive
+from dynamo_client.backups.continuous.node_logs import name_archive, stop_archive
 from dynamo_client.database import Database
 
 
 async def stop_continuous(db: Database, location: str) -> None:
     """Tell the nodes to keep no more log for a location. Raises DynamoError."""
-    await require_protocol(db)
     name, nodes = name_archive(location), (await fetch_statuses(db)).values()
     known = {archive for node in nodes for archive in (*node.archives, *node.trials)}
     if known and name not in known:

@@ -31,7 +31,6 @@ from dynamo.encryption.keyring import Keyring
 from dynamo.errors import CorruptData, DynamoError, InvalidRequest
 from dynamo.messages.snapshot import TOKEN_BYTES
 from dynamo.model.types import ItemKey
-from dynamo.protocol import V_PARALLEL_BACKUPS
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client.backups.incremental.holdings import (
     Difference,
@@ -122,7 +121,7 @@ async def take_backup(
     """
     if full_every not in CHAIN_LENGTHS:
         raise InvalidRequest(f"full_every must be 1 to {CHAIN_LENGTHS[-1]}, not {full_every!r}")
-    await check_processes(db, processes)
+    choose_processes(db, processes, 0)  # refuses a wrong number before any work
     attempt = partial(
         _try_backup, db, location, keyring, progress, from_regions, begin_span, processes
     )
@@ -133,18 +132,6 @@ async def take_backup(
     except UnusableParent as error:
         warn(location.name, f"starting a new chain, because the last one failed: {error}")
         return await repeat_after_restarts(db, partial(attempt, 1))
-
-
-async def check_processes(db: Database, processes: int | None) -> None:
-    """Raise InvalidRequest unless that many processes can back up this cluster."""
-    if (
-        choose_processes(db, processes, 0) > 1
-        and 0 < await db.active_protocol() < V_PARALLEL_BACKUPS
-    ):
-        raise InvalidRequest(
-            f"a backup in {processes} processes needs protocol 14; upgrade every node, then run "
-            "`dynamo upgrade finalize`"
-        )
 
 
 async def _try_backup(
@@ -293,9 +280,6 @@ class _BackupWriter:
         self, db: Database, snapshot: Snapshot, wanted_processes: int | None, report: Report
     ) -> None:
         await snapshot.read_floors()
-        if all(each.protocol.active < V_PARALLEL_BACKUPS for each in snapshot.statuses.values()):
-            await self._store_ranges(db, snapshot, None, 1, report)
-            return
         survey, parent = await survey_holdings(snapshot.nodes, snapshot.merger), self._parent
         saved = self._catalog.read(parent, ROOTS, self._keyring) if parent else ()
         roots = await asyncio.to_thread(RootComparison, snapshot, survey, saved)

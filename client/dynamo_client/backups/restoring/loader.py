@@ -35,7 +35,6 @@ from dynamo_client.backups.restoring.closed_table import (
     open_tables,
 )
 from dynamo_client.backups.restoring.committed_items import Batches
-from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.snapshots.manifest import describe_resume
 from dynamo_client.database import Database
 from dynamo_client.transactions.table import TransactionalTable
@@ -57,8 +56,8 @@ class Target(NamedTuple):
     """The connection to write with."""
     is_new: bool
     """Whether the table belongs to this load, and is dropped if that is given up."""
-    restore: Restore | None = None
-    """What admits further connections; None if the cluster cannot close tables."""
+    restore: Restore
+    """What admits further connections."""
 
 
 @asynccontextmanager
@@ -76,10 +75,6 @@ async def close_target(
     `check` returns whether the table exists apart from this load, and raises InvalidRequest if it
     must not be written. A job retries or cleans up by itself, so its errors leave the table closed.
     """
-    if not await can_close_tables(db):
-        warn(tables[0], "below protocol 11 other clients can use the table while it fills")
-        yield Target(db, not await check(db))
-        return
     restore = await find_table_restore(db, tables[0])
     is_resumed = restore is not None
     if restore is None:

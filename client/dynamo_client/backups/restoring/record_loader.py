@@ -56,9 +56,8 @@ class _Sent(NamedTuple):
 class RecordLoader:
     """One pass over a snapshot, under one epoch. Repeating it is harmless."""
 
-    def __init__(self, db: Database, view: View, source: Source, nodes: set[NodeId]) -> None:
-        """`nodes` are the members that still need the records."""
-        self._db, self._view, self._source, self._nodes = db, view, source, nodes
+    def __init__(self, db: Database, view: View, source: Source) -> None:
+        self._db, self._view, self._source = db, view, source
         self._tables = {saved["id"]: view.table(saved["name"]) for saved in source.manifest.tables}
         self._expected: Digests = defaultdict(int)
         self.expiries = ExpiryCount(source.manifest, db.time_ms())
@@ -71,7 +70,7 @@ class RecordLoader:
         renumbering = Renumbering(self._source.manifest, gap)
         await self._send_floors(gap)
         before, items = progress.count, self._source.manifest.items
-        job = partial(_load_share, self._view.ring.epoch, self._nodes, gap)
+        job = partial(_load_share, self._view.ring.epoch, gap)
         for sent in await self._source.run(self._db, job, progress.add):
             renumbering.absorb(sent.renumbering)
             self.expiries.absorb(sent.expiries)
@@ -129,23 +128,21 @@ class RecordLoader:
             and (changes := saved.get(VERSION_FLOOR, 0) + gap)
         }
         if floors:
-            await self._put({node: [(FLOORS_ROW, encode_floors(floors))] for node in self._nodes})
+            rows = [(FLOORS_ROW, encode_floors(floors))]
+            await self._put(dict.fromkeys(self._view.rings.members, rows))
 
     async def _put(self, by_node: dict[NodeId, list[Row]]) -> None:
         await run_concurrently(
             request(self._db, node, PUT_RESTORED, RESTORED, self._view.ring.epoch, tuple(rows))
             for node, rows in by_node.items()
-            if node in self._nodes
         )
 
 
-async def _load_share(
-    epoch: int, nodes: set[NodeId], gap: int, db: Database, share: Source, report: Report
-) -> _Sent:
+async def _load_share(epoch: int, gap: int, db: Database, share: Source, report: Report) -> _Sent:
     await db._require_router().learn(epoch)
     if (view := db.view()).ring.epoch != epoch:
         raise Failure(Code.WRONG_RING, "the ring or tables have changed; restore again").error()
-    return await RecordLoader(db, view, share, nodes).send_share(gap, report)
+    return await RecordLoader(db, view, share).send_share(gap, report)
 
 
 async def fetch_digests(db: Database, node: NodeId) -> Digests:

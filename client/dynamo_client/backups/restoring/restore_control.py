@@ -14,7 +14,6 @@ from dynamo.messages.admin.commands import RestoreCommand
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TOPOLOGY_RESPONSE
 from dynamo.model.restores import Restores
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_RESTORE_EPOCHS
 from dynamo_client._requests.admin import send_command
 from dynamo_client.database import Database
 from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS
@@ -36,11 +35,6 @@ async def request(db: Database, node: NodeId, kind: int, response_kind: int, *bo
                 failure = failure._replace(message=f"{node}: {failure.message}; restore again")
                 raise failure.error() from None
             await asyncio.sleep(max(failure.retry_after_ms, RETRY_PAUSE_MS) / 1000)
-
-
-async def can_close_tables(db: Database) -> bool:
-    """Return whether the cluster's protocol has the epochs of a restore."""
-    return await db.active_protocol() >= V_RESTORE_EPOCHS
 
 
 async def fetch_topology(db: Database) -> Topology:

@@ -25,7 +25,6 @@ from dynamo.messages.admin.commands import (
 )
 from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
-    END_RESTORE,
     OCCUPANCY_REQUEST,
     OCCUPANCY_RESPONSE,
     RESTORED,
@@ -34,8 +33,6 @@ from dynamo.model.effective_tables import table_as_value
 from dynamo.model.ignored_settings import drop_ignored
 from dynamo.model.restores import RESTORING_FLAG, Restore, Restores
 from dynamo.model.system_tables import COMPANION_PREFIXES, ITEMS_PREFIX
-from dynamo.model.types import NodeId
-from dynamo.protocol import V_PARTIAL_READS
 from dynamo.toolkit.inputs.errors import warn
 from dynamo_client._cluster.statuses import fetch_statuses
 from dynamo_client._cluster.view import View
@@ -46,13 +43,11 @@ from dynamo_client.backups.restoring.record_loader import RecordLoader
 from dynamo_client.backups.restoring.record_loader import fetch_digests as fetch_digests
 from dynamo_client.backups.restoring.renumbering import compute_gap
 from dynamo_client.backups.restoring.restore_control import (
-    can_close_tables,
     decide,
     fetch_topology,
     request,
     wait_for_members,
 )
-from dynamo_client.backups.restoring.transactional import check_protocol
 from dynamo_client.backups.snapshots.manifest import Manifest, describe_resume
 from dynamo_client.backups.snapshots.table_settings import (
     fit_limits,
@@ -66,7 +61,6 @@ from dynamo_client.transfer.progress import TRANSFER_TIMEOUT_MS, Progress, run_c
 
 PASSES_MAX = 3
 """How often the records are sent if other epochs, such as a replaced disk, keep intervening."""
-_RESTORED_ALREADY = "this snapshot is already fully restored; to repeat it, use a new cluster"
 
 _Finish = Callable[[], Awaitable[None]]
 """The step between the last record and the end, which a resumed restore repeats."""
@@ -125,11 +119,9 @@ async def abort_restore(db: Database) -> bool:
     """
     nodes = await fetch_statuses(db)
     is_loading = any(node.state == "restoring" for node in nodes.values())
-    if not await can_close_tables(db):
-        raise InvalidRequest("--abort needs protocol 11; resume the restore, or use a new cluster")
     topology = await fetch_topology(db)
     running = topology.schema.restores.of_cluster
-    if running is None and is_loading:  # by a client of an earlier release
+    if running is None and is_loading:  # an earlier release left it so, without epochs
         running = await _close(db, "", topology.epoch)
         tables = [table_as_value(table) for table in topology.schema.tables]
         await _replace_tables(db, running._replace(gap=1), tables)
@@ -159,8 +151,7 @@ def check_table(view: View, saved: dict[str, Any]) -> bool:
 async def create_table(db: Database, saved: dict[str, Any], regions: RegionMap) -> None:
     """Create a table with its saved settings, lowering N, R and W to fit the cluster."""
     settings = drop_ignored(place_settings(saved, regions))
-    if await db.active_protocol() >= V_PARTIAL_READS:
-        settings.setdefault("pr", None)  # or it would get the default of new tables
+    settings.setdefault("pr", None)  # or it would get the default of new tables
     await db.create_table(saved["name"], timeout_ms=TRANSFER_TIMEOUT_MS, **settings)
 
 
@@ -193,11 +184,6 @@ async def _restore(
             f"for it, run `dynamo region evict {away[0].name}`, or restore one --table"
         )
         raise Failure(Code.NOT_SERVING, problem).error()
-    await asyncio.to_thread(check_protocol, source, await db.active_protocol())
-    if not await can_close_tables(db):
-        return await _restore_without_epochs(
-            db, source, regions, progress, discard_existing, finish
-        )
     if {node.actor for node in nodes.values()} & {*source.manifest.writers.values()}:
         raise InvalidRequest(
             "this is the cluster that the snapshot was taken of, or a copy of its directories; "
@@ -226,8 +212,10 @@ async def _restore_once(
     if running is None or not running.gap or running.snapshot != manifest.sha256:
         running = await _prepare(db, topology, manifest, regions, discard_existing)
         topology = await wait_for_members(db)
-    loader = RecordLoader(db, db.view(), source, {*topology.members})
-    await _broadcast(db, BEGIN_RESTORE, running.token.encode(), tuple(manifest.writers.values()))
+    view = db.view()
+    loader = RecordLoader(db, view, source)
+    begin = BEGIN_RESTORE, RESTORED, running.token.encode(), tuple(manifest.writers.values())
+    await run_concurrently(request(db, node, *begin) for node in view.rings.members)
     differing = await loader.load(running.gap, progress)
     if not differing:
         await finish()
@@ -249,7 +237,9 @@ async def _prepare(
     restores = topology.schema.restores
     running = restores.of_cluster
     if restores.finished == manifest.sha256:
-        raise InvalidRequest(_RESTORED_ALREADY)
+        raise InvalidRequest(
+            "this snapshot is already fully restored; to repeat it, use a new cluster"
+        )
     if not discard_existing:
         if running is not None and running.gap:
             raise InvalidRequest(
@@ -333,48 +323,3 @@ async def _abort(db: Database, running: Restore) -> None:
 def _is_running(restores: Restores, restore: Restore) -> bool:
     running = restores.of_cluster
     return running is not None and (running.token, running.gap) == (restore.token, restore.gap)
-
-
-async def _restore_without_epochs(
-    db: Database,
-    source: Source,
-    regions: RegionMap,
-    progress: Progress,
-    discard_existing: bool,
-    finish: _Finish,
-) -> Restored:
-    """Restore into a cluster below protocol 11, whose nodes each keep their own phase."""
-    if discard_existing:
-        raise InvalidRequest("--discard-existing needs protocol 11; run `dynamo upgrade finalize`")
-    warn(
-        "restore",
-        "this cluster is below protocol 11 and cannot keep other clients out; "
-        "stop every gateway and application, and start them again afterwards",
-    )
-    manifest = source.manifest
-    missing = [table for table in manifest.tables if not check_table(db.view(), table)]
-    writers = tuple(manifest.writers.values())
-    finished = await _broadcast(db, BEGIN_RESTORE, bytes.fromhex(manifest.sha256), writers)
-    if not (unfinished := {*db.view().rings.members} - finished):
-        raise InvalidRequest(_RESTORED_ALREADY)
-    for saved in missing:
-        await create_table(db, saved, regions)
-    loader = RecordLoader(db, db.view(), source, unfinished)
-    differing = await loader.load(0, progress)
-    await finish()
-    await _broadcast(db, END_RESTORE)
-    if not differing:
-        await loader.expiries.report(db, source)
-    return Restored(manifest, differing)
-
-
-async def _broadcast(db: Database, kind: int, *body: object) -> set[NodeId]:
-    """Send a request to all members; return those that report the restore as complete."""
-    finished: set[NodeId] = set()
-
-    async def ask(node: NodeId) -> None:
-        if (await request(db, node, kind, RESTORED, *body)).whole:
-            finished.add(node)
-
-    await run_concurrently(ask(node) for node in db.view().rings.members)
-    return finished

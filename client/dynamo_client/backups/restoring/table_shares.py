@@ -1,7 +1,6 @@
 """Write one closed table from several processes, each of which reads a share of the source."""
 
 import asyncio
-from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -81,13 +80,13 @@ async def _run[T](target: Target, source: Source, job: ShareJob[T], report: Repo
 
 async def _run_as_restorer[T](
     job: ShareJob[T],
-    restore: Restore | None,
+    restore: Restore,
     epoch: int,
     db: Database,
     share: Source,
     report: Report,
 ) -> T:
-    async with connect_as_restorer(db, restore) if restore else nullcontext(db) as restorer:
+    async with connect_as_restorer(db, restore) as restorer:
         await restorer._require_router().learn(epoch)
         return await job(restorer, share, report)
 

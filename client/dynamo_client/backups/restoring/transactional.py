@@ -9,7 +9,7 @@ from contextlib import suppress
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from dynamo.errors import CannotDecode, CorruptData, InvalidRequest, UnknownTable
+from dynamo.errors import InvalidRequest, UnknownTable
 from dynamo.model.keys import parse_item_key, table_of_key
 from dynamo.model.types import ItemKey
 from dynamo.strong.stored import read_register
@@ -17,7 +17,7 @@ from dynamo.transactions.dynamodb.definition import is_definition, load_definiti
 from dynamo.transactions.errors import TableExists
 from dynamo.transactions.schema import TableInfo, TableSpec
 from dynamo.transactions.storage import layout
-from dynamo.transactions.storage.definition import FEATURES, Definition, find_needed_protocol
+from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import unpack
 from dynamo_client.backups.sources import Source
 from dynamo_client.database import Database
@@ -39,28 +39,6 @@ def find_table(source: Source, items_name: str) -> TableInfo | None:
                 raise InvalidRequest(f"{name} was {info.state} during this backup; use another one")
             return info
     return None
-
-
-def check_protocol(source: Source, active: int) -> None:
-    """Raise InvalidRequest if nodes of that protocol cannot maintain a saved table. Blocks."""
-    catalogs = {each["id"] for each in source.manifest.tables if each["name"] == layout.CATALOG}
-    if not catalogs or active >= max(FEATURES):
-        return
-    for key, record in source.read_records():
-        if table_of_key(key) not in catalogs:
-            continue
-        name = name_catalog_entry(key)
-        try:
-            definition = unpack(read_register(record).payload or b"", Definition)
-            needed = find_needed_protocol(definition.describe(name).spec)
-        except CannotDecode, CorruptData:  # a removed entry, or a user's own table of that name
-            continue
-        if needed > active and definition.state != "deleted":
-            raise InvalidRequest(
-                f"table {name} has {FEATURES[needed]}, which needs protocol {needed}, but this "
-                f"cluster uses {active}; upgrade it and run `dynamo upgrade finalize`, or restore "
-                "the other tables with --table"
-            )
 
 
 def name_catalog_entry(key: ItemKey) -> str:

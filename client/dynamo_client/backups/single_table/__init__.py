@@ -8,7 +8,6 @@ See design/transactions.md#dynamodb-backups.
 from dynamo.encryption.errors import KeyUnavailable
 from dynamo.encryption.key_file import load_keyring
 from dynamo.model.system_tables import GATEWAY_JOBS
-from dynamo.protocol import V_TABLE_BACKUP_JOBS
 from dynamo_client.backups.continuous.archiver import Archiver
 from dynamo_client.backups.continuous.stopping import stop_continuous
 from dynamo_client.backups.keys import has_encrypting_node
@@ -18,7 +17,6 @@ from dynamo_client.backups.repository.layout import GATEWAY_RECOVERY
 from dynamo_client.backups.repository.retention import Retention
 from dynamo_client.backups.restoring.committed_items import Batches
 from dynamo_client.backups.restoring.loader import discard_table, fill_table, write_items
-from dynamo_client.backups.restoring.restore_control import can_close_tables
 from dynamo_client.backups.single_table.archive import FOLDER, TableArchive, TableBackup
 from dynamo_client.backups.single_table.deletions import Deletions
 from dynamo_client.backups.single_table.exact_time import find_complete_ms
@@ -26,7 +24,6 @@ from dynamo_client.backups.single_table.expiry import expire_archive
 from dynamo_client.backups.single_table.history import list_periods, read_past_table
 from dynamo_client.backups.single_table.ownership import describe_owner
 from dynamo_client.backups.single_table.reader import read_table
-from dynamo_client.database import Database
 
 __all__ = [
     "FOLDER",
@@ -41,7 +38,6 @@ __all__ = [
     "Retention",
     "TableArchive",
     "TableBackup",
-    "can_close_tables",
     "create_s3_client",
     "describe_owner",
     "discard_table",
@@ -50,7 +46,6 @@ __all__ = [
     "find_complete_ms",
     "find_s3_pause_s",
     "has_encrypting_node",
-    "has_protocol_12",
     "list_periods",
     "load_keyring",
     "read_past_table",
@@ -58,11 +53,6 @@ __all__ = [
     "stop_continuous",
     "write_items",
 ]
-
-
-async def has_protocol_12(db: Database) -> bool:
-    """Return whether the upgrade from release 0.3.0 has been finalized. Raises DynamoError."""
-    return await db.active_protocol() >= V_TABLE_BACKUP_JOBS
 
 
 def create_s3_client() -> object:

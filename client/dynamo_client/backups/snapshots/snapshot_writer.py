@@ -161,7 +161,7 @@ class SnapshotSources(ViewReader):
             partitions: Collection[int] = (
                 statuses[node].snapshot_lacking if node in statuses else ()
             )
-            if len(partitions) != pinned[node].lacking:  # An older release tells only how many.
+            if len(partitions) != pinned[node].lacking:  # Its status is missing or newer.
                 partitions = range(self._db.ring().partitions)
             reason = f"rebuilding {pinned[node].lacking} partitions"
             self.coverage.add_rebuilding(node, partitions, reason)
@@ -330,7 +330,7 @@ async def open_snapshot(
     """Pin every node for as long as the block runs. Raises DynamoError.
 
     The manifest has no totals, and its `lacking` and version floors are filled in while
-    the records are read. `only` names the tables whose records are read; it needs protocol 11.
+    the records are read. `only` names the tables whose records are read.
     With `keeps_ballots`, a register has its ballot as its promise, which restores ignore.
     """
     if db in _reading:

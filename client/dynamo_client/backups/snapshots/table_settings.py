@@ -70,7 +70,7 @@ def place_settings(saved: dict[str, Any], regions: RegionMap) -> dict[str, Any]:
 
 def fit_settings(saved: dict[str, Any], holders: int) -> dict[str, Any]:
     """Return the options that create a saved table on `holders` nodes, without its regions."""
-    # Defaults are left out, because a cluster of an older release rejects newer settings.
+    # Defaults are left out, because a cluster of the last release may lack a newer setting.
     settings = {
         field.name: saved[field.name]
         for field in _SETTINGS

@@ -62,8 +62,6 @@ async def _compact_node(db: Database, name: NodeId, deadline_s: float) -> dict[s
     loop = asyncio.get_running_loop()
     try:
         before = status = await request(STATUS_REQUEST)
-        if "disk" not in before:  # an older node would close the connection on the request
-            return {"result": "unsupported", "reason": "its release cannot compact; upgrade it"}
         while _is_dropping(db, status) and loop.time() < deadline_s:
             await asyncio.sleep(POLL_S)
             status = await request(STATUS_REQUEST)

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import typer
 
 from dynamo.model.system_tables import map_visible_names
-from dynamo.protocol import V_REGISTER_REPAIR
 from dynamo.util.quantities import format_count, format_elapsed
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
@@ -88,11 +87,6 @@ def _list_omissions(statuses: dict[str, Any]) -> tuple[str, ...]:
     nodes = {name: node for name, node in statuses.items() if node["state"] != "unreachable"}
     groups = [group for node in nodes.values() for group in node.get("copies", ())]
     notes = []
-    if old := [
-        at for at in nodes if nodes[at].get("protocol", {}).get("supported", 0) < V_REGISTER_REPAIR
-    ]:
-        kinds = "strong, transactional and DynamoDB tables"
-        notes.append(f"not compared: {kinds} on {', '.join(old)}; upgrade to 0.4.0")
     single = {
         name
         for each in groups
@@ -106,7 +100,7 @@ def _list_omissions(statuses: dict[str, Any]) -> tuple[str, ...]:
         notes.append(f"not compared: {format_count(hints, 'undelivered hint')}")
     ages_ms = [each["swept_age_ms"] for each in groups]
     records = "every record" if len(nodes) == len(statuses) else "the reachable nodes' records"
-    if None in ages_ms or not ages_ms or old:
+    if None in ages_ms or not ages_ms:
         swept = f"is not known to have read {records} yet"
     else:
         swept = f"has read {records} in the last {format_elapsed(max(ages_ms) / 1000 + 1)}"

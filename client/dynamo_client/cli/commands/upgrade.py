@@ -6,7 +6,6 @@ import typer
 
 from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.model.workers import group_by_node
-from dynamo.protocol import PROTOCOL_MIN, V_FINALIZE
 from dynamo_client.cli.application import app
 from dynamo_client.cli.output import DONE, NOT_APPLIED, format_columns
 from dynamo_client.cli.result import CommandResult
@@ -42,9 +41,8 @@ def _merge_versions(workers: list[dict[str, Any]]) -> dict[str, int] | None:
     """A node is as old as its oldest worker, and `finalize` must reach every one."""
     if any(worker["state"] == "unreachable" for worker in workers):
         return None
-    unreported = {"active": PROTOCOL_MIN, "supported": PROTOCOL_MIN}
-    versions = [worker.get("protocol", unreported) for worker in workers]
-    return {name: min(each[name] for each in versions) for name in unreported}
+    versions = [worker["protocol"] for worker in workers]
+    return {name: min(each[name] for each in versions) for name in ("active", "supported")}
 
 
 async def _report_status(db: Database) -> CommandResult:
@@ -71,9 +69,9 @@ async def _report_status(db: Database) -> CommandResult:
 
 async def _finalize(db: Database) -> CommandResult:
     nodes = await _fetch_versions(db)
-    # An older node would finalize its own protocol and report success, or not know the command.
+    # An older node would finalize its own protocol and report success.
     supported = {name: node["supported"] for name, node in nodes.items() if node}
-    newest = max([V_FINALIZE, *supported.values()])
+    newest = max(supported.values(), default=0)
     if old := [name for name, version in supported.items() if version < newest]:
         reason = f"cannot finalize protocol {newest}: upgrade {', '.join(old)} first"
     else:

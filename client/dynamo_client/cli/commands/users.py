@@ -176,8 +176,7 @@ def convert(
 ) -> None:
     """Replace grants on internal `tx` tables with grants on the tables' own names.
 
-    Afterwards, one user can no longer disturb the transactions of another. Upgrade these users'
-    clients first; see the upgrade guide.
+    Afterwards, one user can no longer disturb the transactions of another.
     """
 
     async def action(db: Database) -> CommandResult:
@@ -193,10 +192,7 @@ def convert(
         report = {"changed": bool(plans) and not dry_run, "changes": changes}
         if not plans:
             return CommandResult(DONE, report, ["no role has a grant on a `tx` table"])
-        notes = (
-            "clients of release 0.2.0 with these roles lose access to transactional tables",
-            "their tokens from before the conversion do not prevent a repeated commit after it",
-        )
+        notes = ("tokens from before the conversion do not prevent a repeated commit after it",)
         return CommandResult(DONE, report, format_columns(rows), notes)
 
     run(context, action)

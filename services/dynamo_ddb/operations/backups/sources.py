@@ -60,7 +60,6 @@ async def check_location(context: Context, table: Table, id: str) -> None:
     library = context.backups.library
     await require_residency(context, table.name, error=ContinuousBackupsUnavailableException)
     await library.check_encryption()
-    await context.backups.require_protocol()
     try:
         await library.open_archive().check_writable(id)
     except LocationError as error:
@@ -102,7 +101,6 @@ async def delete_through_job(context: Context, name: str) -> TableInfo | None:
 
 async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
     remedy = "turn off its point-in-time recovery to delete it without a backup"
-    awaits_backup = await context.backups.are_gateways_upgraded()
     try:
         job = await add_backup_job(context, table, f"{table.name}$DeletedTableBackup", "SYSTEM")
     except ContinuousBackupsUnavailableException as error:
@@ -112,7 +110,7 @@ async def _back_up_and_delete(context: Context, table: Table) -> TableInfo:
 
     def begin(current: TableDefinition) -> TableDefinition:
         check_unprotected(current)
-        transition = Transition("DELETING", job.id, job.table_id, awaits_backup)
+        transition = Transition("DELETING", job.id, job.table_id, awaits_backup=True)
         return replace(current, transition=transition)
 
     try:

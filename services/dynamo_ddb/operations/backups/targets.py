@@ -22,7 +22,6 @@ async def start_filling(
     transition = Transition("CREATING", job.id)
     definition = replace(rules.define_table(request), transition=transition, origin=origin)
     await context.catalog.encryption.require(request)
-    await context.backups.require_protocol()
     store = context.backups.store
     if (added := await store.add(job)).id != job.id:
         return added, None

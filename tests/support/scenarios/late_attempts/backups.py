@@ -1,6 +1,5 @@
 """The cases of restores and continuous backups."""
 
-from dynamo.protocol import PROTOCOL_10
 from dynamo_client import backups, connect
 from dynamo_client.backups.continuous.node_logs import NodeLogs, report_trial, stop_archive
 from dynamo_client.backups.restoring import closed_table, restorer
@@ -21,10 +20,6 @@ async def _snapshot(site: Site) -> None:
 
 async def _restore(site: Site) -> None:
     await backups.restore(site.db, site.folder / "copy", discard_existing=True, skip_users=True)
-
-
-async def _restore_without_epochs(site: Site) -> None:
-    await backups.restore(site.db, site.folder / "copy", skip_users=True)
 
 
 async def _restore_table(site: Site) -> None:
@@ -84,14 +79,6 @@ CASES = [
         {"next restore": _begin_restore},
         [_begin_restore],
         needs_all=True,
-    ),
-    Case(
-        "EndRestore",
-        _restore_without_epochs,
-        {"delete": _delete},
-        earlier=_SAVED,
-        protocol=PROTOCOL_10,
-        is_per_node=True,
     ),
     Case("begin table restore", _restore_table, _AFTER_TABLE, _SAVED),
     Case("end table restore", _restore_table, _AFTER_TABLE, _SAVED),

@@ -99,7 +99,6 @@ class Services:
         self.batches, self.strong = BatchService(self.api), StrongService(self.api)
         self.engine = NodeEngine(
             build_api(session + 1, is_internal=True),
-            lambda: core.kernel.state.protocol,
             lambda: core.kernel.state.ring,
             lambda: core.clock.is_checked_at(world.now),
             core.clock.limit_deletion_ms,

@@ -10,7 +10,6 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.batch import BATCH_PUT
 from dynamo.messages.kv import PUT
 from dynamo.messages.strong import STRONG_PUT, STRONG_PUTS
-from dynamo.protocol import PROTOCOL_11
 from dynamo_client import (
     Database,
     DynamoError,
@@ -102,15 +101,6 @@ async def test_a_refused_batch_continues_as_single_deletes(
         cluster[node].rule(BATCH_PUT, refuse(Failure(Code.NOT_SERVING, "stopping")))
     await delete_all(table, KEYS)
     assert await list_present(table) == []
-
-
-async def test_an_older_node_gets_single_strong_deletes(cluster: FakeCluster, db: Database) -> None:
-    table = await fill(db, "ledger")
-    for peer in db._router.links.peers.values():
-        assert peer.link is not None
-        peer.link.version = PROTOCOL_11
-    await delete_all(table, KEYS)
-    assert (cluster.requests(STRONG_PUTS), await list_present(table)) == ([], [])
 
 
 @pytest.mark.parametrize("name", ["cart", "ledger"])

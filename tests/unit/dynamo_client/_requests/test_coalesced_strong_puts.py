@@ -12,7 +12,6 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received
 from dynamo.messages.kv import failed
 from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS, StrongPut
-from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, DynamoError, OutcomeUnknown, connect
@@ -119,15 +118,10 @@ async def test_a_failover_is_not_taken_for_an_overload(
     assert {each.failure.message for each in results} == {calls.CLOSED.message}
 
 
-async def test_large_values_and_older_nodes_get_single_puts(
-    cluster: FakeCluster, db: Database
-) -> None:
+async def test_large_values_get_single_puts(cluster: FakeCluster, db: Database) -> None:
     ledger = db.strong("ledger")
     await asyncio.gather(*(ledger.put(f"large-{key}", bytes(5000)) for key in KEYS))
     assert not cluster.requests(STRONG_PUTS)
-    db._router.links.peers["n1"].link.version = PROTOCOL_11
-    assert await insert(db) == [1] * len(KEYS)
-    assert count_grouped(cluster) > count_writes(cluster["n1"]) == 0
 
 
 async def test_an_unanswered_or_cancelled_put_delays_no_other(

@@ -11,7 +11,6 @@ from dynamo.messages.batch import REPLICA_GETS, REPLICA_RECORDS
 from dynamo.messages.events import Received
 from dynamo.messages.kv import DIGEST_ONLY, REPAIR_REQUEST, REPLICA_GET, REPLICA_REFUSED
 from dynamo.model.types import ItemKey
-from dynamo.protocol import PROTOCOL_11
 from dynamo.util.concurrency_limit import LIMIT_MIN
 from dynamo.wire import Link
 from dynamo_client import RAW, CannotDecode, Database, DeadlineExceeded, Unavailable, connect
@@ -238,12 +237,7 @@ async def test_gets_with_different_owners_are_not_mixed() -> None:
         assert len(cluster.requests(REPLICA_GET)) < 50
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_direct_reads_tell_their_timeout_to_nodes_that_take_one(
-    db: Database, cluster: FakeCluster, is_released: bool
-) -> None:
-    for peer in db._router.links.peers.values() if is_released else ():
-        peer.link.version = PROTOCOL_11
+async def test_direct_reads_tell_their_timeout(db: Database, cluster: FakeCluster) -> None:
     await db.table("cart").get("k1", timeout_ms=7000)
     await get_all(db, timeout_ms=7000)
     await db.table("cart").batch_get(KEYS, timeout_ms=7000)
@@ -251,7 +245,7 @@ async def test_direct_reads_tell_their_timeout_to_nodes_that_take_one(
         suffixes = [read[4:] for read in cluster.requests(kind)]
         assert suffixes
         for suffix in suffixes:
-            assert suffix == () if is_released else 5000 < suffix[0] <= 7001
+            assert 5000 < suffix[0] <= 7001
 
 
 async def test_differing_replicas_cost_a_group_one_more_round_trip(

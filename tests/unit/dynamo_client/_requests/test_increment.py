@@ -4,7 +4,6 @@ import asyncio
 import zlib
 from collections.abc import AsyncIterator
 from decimal import Decimal
-from math import inf
 from typing import Annotated
 
 import msgspec
@@ -25,6 +24,7 @@ from dynamo_client import (
     connect,
     typed,
 )
+from dynamo_client._requests.increments import BY_CODEC, choose_encoding
 
 ZLIB = Codec(
     "msgpack",
@@ -41,10 +41,15 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 
 
 @pytest.fixture(params=["proposer", "update"])
-async def db(cluster: FakeCluster, request: pytest.FixtureRequest) -> AsyncIterator[Database]:
+async def db(
+    cluster: FakeCluster, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Database]:
+    if request.param == "update":
+        monkeypatch.setattr(
+            "dynamo_client.strong.choose_encoding",
+            lambda codec: choose_encoding(codec) if codec is RAW else BY_CODEC,
+        )
     async with connect(cluster.seeds) as db:
-        if request.param == "update":
-            db.strong("ledger")._operations.router.inactive_until_ms[14] = inf
         yield db
 
 

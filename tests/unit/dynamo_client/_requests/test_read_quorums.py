@@ -19,13 +19,11 @@ from dynamo.messages.kv import REFILL_SCAN, REGISTER_SCAN, REPLICA_PUT, REPLICA_
 from dynamo.messages.passes import COMPARE_PASS, FETCH_ITEMS, PULL_ITEMS
 from dynamo.messages.register_reads import REGISTER_GETS
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST
-from dynamo.records.expiry_times import NEVER
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo_client import Database, InvalidRequest, UnknownTable, connect
 from dynamo_client._requests import quorum_read
 from dynamo_client._requests.batch import scattered_read
 from dynamo_client._requests.first_round import NOT_SENT, FirstRound
-from dynamo_client.transfer.expiries import read_strong_expiry
 from dynamo_node import Embedded
 
 KEYS = [f"k{number}" for number in range(60)]
@@ -192,10 +190,10 @@ async def test_a_blocking_get_does_not_reuse_the_quorum_of_another_table(tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [change_nothing, *REPLICA_CHANGES])
-async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Situation) -> None:
+async def test_a_scan_does_not_get_the_expiry_from_before_a_touch(change: Situation) -> None:
     async with stale_cluster("ledger") as cluster, connect(cluster.seeds) as db:
         await linked(db)
-        ledger, table, send = db.strong("ledger"), db.view().table("ledger"), cluster.send
+        ledger, send = db.strong("ledger"), cluster.send
         keys = list_hidden(db, "ledger")
         await asyncio.gather(*(ledger.put(key, key, ttl="1h") for key in keys))
         cluster.settle()
@@ -209,19 +207,8 @@ async def test_an_export_does_not_get_the_expiry_from_before_a_touch(change: Sit
         cluster.settle()
         async with connect(cluster.seeds) as reader:
             await linked(reader)
-
-            async def read_expiries() -> set[int | None]:
-                items = [cluster.place(key.encode(), table.id)[1] for key in keys]
-                tables = table, reader.view().table("ledger")
-                return {
-                    await read_strong_expiry(reader, it, at, 2) for it in tables for at in items
-                }
-
-            assert await read_expiries() == {NEVER}
-            for node in cluster["n4"], cluster["n5"]:
-                await node.refuse_clients()
-                await noticed(reader, node)
-            assert await read_expiries() <= {NEVER, None}
+            entries = [entry async for entry in reader.strong("ledger").scan()]
+            assert [entry.expires_at for entry in entries] == [None] * len(keys)
 
 
 @pytest.mark.rotating(2)

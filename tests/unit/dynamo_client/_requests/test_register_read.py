@@ -22,7 +22,6 @@ from dynamo.messages.fitness import FITNESS_PROBE
 from dynamo.messages.kv import REPLICA_REFUSED
 from dynamo.messages.register_reads import BALLOTS, REGISTER_GETS, REGISTER_VOTES, VALUES
 from dynamo.messages.strong import STRONG_GET
-from dynamo.protocol import PROTOCOL_11
 from dynamo.wire import Link
 from dynamo_client import Database, ValueTooLarge, connect
 from dynamo_client._cluster.peer import Peer
@@ -142,19 +141,6 @@ async def test_without_a_majority_a_coordinator_reads(
         cluster[node].rule(FITNESS_PROBE, silent)  # a dead connection answers nothing
     assert await read(db) == KEYS
     assert len(cluster.requests(STRONG_GET)) >= len(KEYS)
-
-
-@READS
-@pytest.mark.parametrize("old", [("n1",), ("n1", "n3")])
-async def test_owners_of_earlier_releases_are_not_asked(
-    cluster: FakeCluster, db: Database, read: Any, old: tuple[str, ...]
-) -> None:
-    for peer in list_peers(db):
-        if peer.node in old:
-            peer.link.version = PROTOCOL_11
-    assert await read(db) == KEYS
-    assert not any(cluster[node].requests(REGISTER_GETS) for node in old)
-    assert bool(cluster.requests(STRONG_GET)) == (len(old) == 2)
 
 
 @READS

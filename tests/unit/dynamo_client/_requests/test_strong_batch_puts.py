@@ -22,7 +22,6 @@ from dynamo.errors import Code, Failure
 from dynamo.messages.events import Received
 from dynamo.messages.kv import failed
 from dynamo.messages.strong import ITEM_ID_SHIFT, STRONG_PUT, STRONG_PUTS
-from dynamo.protocol import PROTOCOL_11
 from dynamo.wire import Link
 from dynamo_client import Conflict, Database, OutcomeUnknown, StrongTable, connect
 from dynamo_client._cluster import calls
@@ -79,14 +78,6 @@ async def test_a_batch_has_a_limited_number_of_writes_in_flight(
         for number in node._links:
             node.feed(Received(number, node.requests(STRONG_PUTS)))
     assert await batch == [1] * (CONCURRENCY + 9)
-
-
-async def test_an_older_node_gets_single_puts(
-    cluster: FakeCluster, db: Database, ledger: StrongTable
-) -> None:
-    db._router.links.peers["n1"].link.version = PROTOCOL_11
-    assert await ledger.batch_put(INSERTS) == [1] * len(KEYS)
-    assert (count_writes(cluster["n1"]), bool(cluster["n1"].requests(STRONG_PUT))) == (0, True)
 
 
 @pytest.mark.parametrize("rule", [hang_up, lost_answer, silent, apply_in_silence])

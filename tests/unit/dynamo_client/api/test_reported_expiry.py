@@ -10,22 +10,17 @@ from typing import Any
 
 import grpc
 import pytest
-from drivers.frames_client import CLIENT, SESSION, FramesClient, put
+from drivers.frames_client import CLIENT, FramesClient
 from fakes.cluster import fake_cluster
 from typer.testing import CliRunner
 
-from dynamo.messages.batch import BATCH_GET, BATCH_RESPONSE, BatchGet
-from dynamo.messages.downgrade import drop_new_fields
-from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, PUT_RESPONSE, Get
-from dynamo.messages.query import QUERY, QUERY_RESPONSE, Query, QueryResponse
-from dynamo.messages.strong import STRONG_GET, STRONG_RESPONSE, StrongGet
+from dynamo.messages.kv import FAILED, GET, GET_RESPONSE, Get
+from dynamo.messages.query import QUERY_RESPONSE, QueryResponse
 from dynamo.messages.ttl import NOT_REPORTED
-from dynamo.model.ranges import build_scan_range
 from dynamo.model.types import ItemKey, Stamp, TableId
 from dynamo.operations.strong_pages import resolve_with_expiries
 from dynamo_client import InvalidRequest, NotFound, connect, sync
 from dynamo_client.cli import app
-from dynamo_client.cli.result import describe_expiry
 from dynamo_node import LocalCluster
 from dynamo_node.api.servers import run_servers
 from dynamo_node.local.threaded import ThreadedCluster
@@ -267,69 +262,19 @@ async def read_over_grpc(channel: Any, name: str, key: bytes) -> list[Any]:
     return [await kv.Get(get), (await kv.BatchGet(batch)).results[0].item, result, entry]
 
 
-@pytest.mark.usefixtures("expiries")
-@pytest.mark.parametrize(("version", "extra"), [(9, 0), (11, 0), (12, 1)])
-async def test_a_released_client_gets_only_the_fields_that_it_knows(
-    cluster: ThreadedCluster, version: int, extra: int
-) -> None:
-    port, item = int(cluster.seeds.rpartition(":")[2]), (b"expiring", b"")
-    async with FramesClient(port, CLIENT._replace(version_max=version)) as client:
-        client.send(
-            put(b"deleted", None, id=5, table=SESSION),
-            Get(GET, 1, 30_000, 0, SESSION, *item, 0),
-            StrongGet(STRONG_GET, 2, 30_000, 0, LEDGER, *item),
-            BatchGet(BATCH_GET, 3, 30_000, 0, SESSION, (item,), 0, False, False),
-            Query(QUERY, 4, 30_000, 0, *build_scan_range(SESSION, 1).span, 1, 0),
-        )
-        found: dict[int, Any] = {}
-        kinds = {GET_RESPONSE, STRONG_RESPONSE, BATCH_RESPONSE, QUERY_RESPONSE, PUT_RESPONSE}
-        while not kinds <= found.keys():
-            raw = await client.next_raw()
-            assert raw is not None
-            found[raw[0]] = raw
-    responses = found[GET_RESPONSE], found[STRONG_RESPONSE], found[BATCH_RESPONSE][2][0]
-    assert [len(each) - extra for each in responses] == [5, 6, 5]
-    assert [len(found[kind]) - extra for kind in (QUERY_RESPONSE, PUT_RESPONSE)] == [5, 4]
-
-
-@pytest.mark.parametrize("name", ["session", "ledger"])
-async def test_a_released_node_leaves_the_expiry_unknown(name: str) -> None:
-    async with fake_cluster(1) as nodes, connect(nodes.seeds, reads="server") as db:
-        table = open_table(db, name)
-        await table.put("k", 1, ttl="2h")
-        expiry = (await table.get("k")).expires_at
-        for link in next(iter(nodes.nodes.values()))._links.values():
-            link.rewrite = drop_new_fields
-        for item in (
-            await table.get("k"),
-            *await table.batch_get(["k"]),
-            await anext(table.query("k")),
-        ):
-            assert (item.value, describe_expiry(item)) == (1, {"expires_at": "unknown"})
-        assert await table.expires_at("k") == expiry
-        assert not isinstance((await table.batch_put([("other", 1)]))[0], Exception)
-        started = await table.update("k", lambda _: 2, ttl="1h")
-        assert describe_expiry(started) == {"expires_at": "unknown"}
-
-
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_a_forwarded_response_keeps_its_expiry_or_says_that_it_is_unknown(
-    is_released: bool,
-) -> None:
+async def test_a_forwarded_response_keeps_its_expiry() -> None:
     async with LocalCluster(2) as cluster, connect(cluster.seeds) as db:
         await db.create_table("single", n=1)
         await db.table("single").put("k", 1, ttl="2h")
         expiry, table = await db.table("single").expires_at("k"), db.view().table("single").id
         assert expiry is not None
-        for name, other in ("n1", "n2"), ("n2", "n1"):
-            cluster.node(name).links()[other].rewrite = drop_new_fields if is_released else None
         reported = set()
         for node in cluster.config.nodes:
-            async with FramesClient(node.port, CLIENT._replace(version_max=12)) as client:
+            async with FramesClient(node.port, CLIENT) as client:
                 client.send(Get(GET, 1, 30_000, 0, table, b"k", b"", 0))
                 while (raw := await client.next_raw()) and raw[0] != GET_RESPONSE:
                     assert raw[0] != FAILED
                 assert raw is not None
                 reported.add(raw[5])
         expires_ms = round(expiry.timestamp() * 1000)
-        assert reported == ({expires_ms, NOT_REPORTED} if is_released else {expires_ms})
+        assert reported == {expires_ms}

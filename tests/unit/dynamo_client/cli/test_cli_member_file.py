@@ -24,7 +24,6 @@ from dynamo_client.cli.member_file import commit_file, plan_file
 from dynamo_client.cli.member_plan import show_plan
 from dynamo_node import LocalCluster
 from dynamo_node.config.loader import render
-from dynamo_node.observability.diagnostics import DiagnosticsSource
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_nodes")]
 
@@ -86,8 +85,6 @@ async def test_a_removal_under_an_earlier_release_can_be_repeated(tmp_path, monk
         file.write_text(render(replace(cluster.config, nodes=cluster.config.nodes[:3])))
         for _ in range(2):
             assert (await commit_file(db, file, ["n4"], None, True)).status == 0
-        monkeypatch.setattr(DiagnosticsSource, "_list_former_members", lambda _: None)
-        assert (await commit_file(db, file, ["n4"], None, True)).status == 0
 
 
 async def test_other_edits_are_listed_with_the_commands_that_apply_them(tmp_path):

@@ -72,18 +72,15 @@ async def test_what_equal_trees_do_not_cover_is_listed(
     await db.create_table("single", n=1, r=1, w=1)
     status = db.status
 
-    async def report_an_old_node_with_hints() -> dict:
+    async def report_hints() -> dict:
         report = await status()
-        node = report["nodes"]["n3"]
-        node["protocol"]["supported"], node["hints"] = 11, {"n4": 2}
-        del node["copies"]
+        report["nodes"]["n3"]["hints"] = {"n4": 2}
         return report
 
-    monkeypatch.setattr(db, "status", report_an_old_node_with_hints)
+    monkeypatch.setattr(db, "status", report_hints)
     answer = await repair.repair(db, 20_000, lambda _: None)
     assert answer.json["left_out"] == list(answer.notes)
-    assert answer.notes[:3] == (
-        "not compared: strong, transactional and DynamoDB tables on n3; upgrade to 0.4.0",
+    assert answer.notes[:2] == (
         "not compared, only one replica: single",
         "not compared: 2 undelivered hints",
     )

@@ -12,8 +12,8 @@ import pytest
 from fakes.cluster_thread import ClusterThread, cluster_thread
 from typer.testing import CliRunner
 
-from dynamo.errors import Code, Failure, InvalidRequest
-from dynamo.messages.snapshot import DIGESTS_REQUEST, END_RESTORE, PUT_RESTORED
+from dynamo.errors import Code, Failure
+from dynamo.messages.snapshot import DIGESTS_REQUEST, PUT_RESTORED
 from dynamo.model.types import NodeId
 from dynamo_client import Database, sync
 from dynamo_client.backups.snapshots import manifest as manifest_module
@@ -76,34 +76,6 @@ def test_restore_passes_on_its_options_or_refuses_them(old: ClusterThread, tmp_p
     ):
         refused = dynamo(old, "restore", backup, *words, wrong)
         assert (refused.exit_code, wrong in refused.stderr) == (2, True)
-
-
-@pytest.mark.slow
-def test_restore_interrupted_in_its_last_step_resumes(
-    old: ClusterThread, new: ClusterThread, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Below protocol 11, a node that missed the end would never resume tombstone GC."""
-
-    async def report_protocol_10(_: Database) -> int:
-        return 10
-
-    monkeypatch.setattr(Database, "active_protocol", report_protocol_10)
-    dynamo(old, "put", "cart", "k", "v")
-    dynamo(old, "snapshot", tmp_path / "backup")
-    ask = Database.ask
-
-    async def cut_off(db: Database, node: NodeId, kind: int, *rest: Any, **more: Any) -> Any:
-        if kind == END_RESTORE and node != "n1":
-            raise InvalidRequest("cut off")
-        return await ask(db, node, kind, *rest, **more)
-
-    with monkeypatch.context() as patched:
-        patched.setattr(Database, "ask", cut_off)
-        assert dynamo(new, "restore", tmp_path / "backup").exit_code == 2
-    assert "n2" in restoring(new)
-    again = dynamo(new, "restore", tmp_path / "backup")
-    assert (again.exit_code, again.stdout[:14]) == (0, "1 items, as of")
-    assert restoring(new) == set()
 
 
 @pytest.mark.slow

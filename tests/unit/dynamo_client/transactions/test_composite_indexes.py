@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from dynamo.codecs.values import MSGPACK, decode_value
 from dynamo.errors import InvalidRequest
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.transactions.engine.background import BackgroundTasks
 from dynamo.transactions.engine.catalog import Catalog
 from dynamo.transactions.schema import FieldType, TableSpec, normalize_spec
@@ -117,21 +116,6 @@ async def test_bad_keys_bounds_and_values_are_refused():
 def test_a_composite_needs_two_to_four_fields(fields):
     with pytest.raises(InvalidRequest):
         normalize_spec(TableSpec((Index("i", Composite(fields)),)))
-
-
-@virtually
-async def test_a_composite_key_waits_for_the_end_of_an_upgrade():
-    store, client, _ = await create()
-    store.protocol = PROTOCOL_10
-    for change in (client.create_index("t", WIDE), client.create_table("u", indexes=[WIDE])):
-        with pytest.raises(InvalidRequest, match="upgrade finalize"):
-            await change
-    assert (await client.list_tables(), (await client.describe_table("t")).spec.indexes) == (
-        ["t"],
-        (),
-    )
-    store.protocol = PROTOCOL_11
-    await client.create_index("t", WIDE)
 
 
 class ReleasedIndex(msgspec.Struct):

@@ -9,7 +9,6 @@ from fakes.memory_registers import MemoryCluster, read_whole_log, virtually
 from timing.virtual_loop import passing
 
 from dynamo.errors import InvalidRequest, UnknownTable
-from dynamo.protocol import PROTOCOL_10
 from dynamo.transactions.engine import indexes
 from dynamo.transactions.storage.index_rows import GROUP_BYTES, IndexFields
 from dynamo.transactions.upkeep import lifecycle, sweep
@@ -83,15 +82,6 @@ async def test_an_index_scan_returns_each_item_once_despite_leftover_rows():
     ]
     with pytest.raises(InvalidRequest, match="not in the index"):
         await anext(jobs.scan(index="sparse", after=Record(b"j0")))
-
-
-@virtually
-async def test_an_index_scan_keeps_the_order_of_the_last_release_during_an_upgrade():
-    _, store, jobs = await create_jobs(20, failed=range(20))
-    store.protocol = PROTOCOL_10
-    assert [each async for each in jobs.scan(index="sparse")] == [
-        each async for each in jobs.scan()
-    ]
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -12,8 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from samples.dense_items import KINDS, DenseItems
 
-from dynamo.errors import ValueTooLarge
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11
 from dynamo.toolkit.process import offload
 from dynamo.transactions.dynamodb.values import MAX_ITEM_BYTES, item_size, items_equal
 from dynamo.transactions.storage import envelope
@@ -71,7 +69,7 @@ def test_other_values_are_not_packed(value):
 def test_the_densest_items_leave_room_for_the_largest_mark(kinds, mean_bytes, members, as_list):
     item = DenseItems(0, kinds, mean_bytes, members).build(as_list=as_list)
     assert 0.9 * MAX_ITEM_BYTES < item_size(item) <= MAX_ITEM_BYTES
-    assert len(encode_image(item, 1 << 20, PROTOCOL_11)) <= 440_000
+    assert len(encode_image(item, 1 << 20)) <= 440_000
 
 
 @pytest.mark.slow
@@ -101,20 +99,11 @@ async def test_the_largest_transaction_replaces_such_an_item_with_an_index_and_a
 @pytest.mark.slow
 @pytest.mark.parametrize("in_transaction", [False, True])
 @virtually
-async def test_packing_waits_for_the_upgrade_and_then_needs_no_restart(in_transaction):
+async def test_an_item_that_fits_only_when_packed_is_stored(in_transaction):
     cluster, item = MemoryCluster(), build_group(1)
     client = cluster.connect()
-    store, table = cluster.stores[client], client.table("groups")
+    table = client.table("groups")
     await client.create_table("groups")
-    store.protocol = PROTOCOL_10
-    with pytest.raises(ValueTooLarge, match="upgrade finalize"):
-        await table.put("g", item)
-
-    async def refresh_protocol():
-        store.protocol = PROTOCOL_11
-        return store.protocol
-
-    store.refresh_protocol = refresh_protocol
     if in_transaction:
         await client.write([Action(table, key, lambda _: item) for key in "gh"])
     else:

@@ -336,7 +336,7 @@ async def test_maintainer_expires_items_and_logs() -> None:
     with pytest.raises(UnknownTable):
         await client.read_log(log, shard)
     assert not cluster.list_live("tx-catalog")
-    assert [slot.key for slot in cluster.list_live("tx-heads")] == [b"/items"]
+    assert not cluster.list_live("tx-heads")
     maintainer.cancel()
 
 

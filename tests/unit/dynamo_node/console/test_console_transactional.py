@@ -15,12 +15,12 @@ import pytest_asyncio
 from clusters.secure_cluster import SecureCluster, secure_cluster
 from drivers.ddb_clients import build_key_schema, build_types, create_client
 from drivers.served_console import Page, serve_console
+from samples.direct_grant_samples import list_direct_grants
 
 from dynamo.toolkit.health.grants import list_direct_roles
 from dynamo.transactions.upkeep import backfill
 from dynamo.transactions.upkeep.node_upkeep import NodeUpkeep, UpkeepLag
 from dynamo_client import Composite, Field, Index, connect
-from dynamo_client.transactions.direct_grants import list_direct_grants
 from dynamo_ddb.gateway import Listener, running_gateway
 from dynamo_node import LocalCluster
 from dynamo_node.api.console import app
