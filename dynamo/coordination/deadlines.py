@@ -5,8 +5,7 @@ may have retried elsewhere and the value may have been overwritten more often th
 remembers operation ids, so the late attempt would resurrect it. The check also sheds useless work
 from a node that is behind.
 
-A client's direct read of a replica ends with its timeout. That of an earlier release does not, so
-the default applies; with time left after the refusal, it asks another replica or a coordinator.
+A client's direct read of a replica ends with its timeout. Without one, the default applies.
 
 A node cannot recognize a late copy of some changes, such as a grant that has since been repeated
 and revoked. Such a request *expires*: it names the time within which it must arrive, and its client

@@ -22,7 +22,6 @@ from dynamo.model.outliers import PROBE_TIMEOUT_MS, Probe
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import node_of
 from dynamo.ports import BARRIER
-from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES
 
 SHARED_MS = 25.0
 """How long after its start a check answers further probes. Raising it hides short stalls; lowering
@@ -66,7 +65,7 @@ class FitnessService(Component):
                 decisions += self._finish(check, is_fit=False)
         outliers = self._state.peers.outliers
         for probe in outliers.advance(now_ms):
-            if self._can_probe(probe.node):
+            if probe.node in up:
                 # Negative, so that it differs from the ids of checks.
                 decisions.append(Send(probe.node, FitnessProbe(FITNESS_PROBE, -probe.id)))
             else:
@@ -82,9 +81,6 @@ class FitnessService(Component):
 
     def _list_open(self) -> list[_Check]:
         return [check for check in self._checks.values() if check.is_fit is None]
-
-    def _can_probe(self, node: NodeId) -> bool:
-        return self._state.versions.links.get(node, PROTOCOL_MIN) >= V_FITNESS_PROBES
 
     def _on_probe(self, source: Source, probe: FitnessProbe, now: Instant) -> list[Decision]:
         is_client, now_ms = isinstance(source, int), now.monotonic_ms
@@ -111,8 +107,8 @@ class FitnessService(Component):
         if not self._is_syncing:
             self._is_syncing = True
             state.store.put_meta(BARRIER, b"", OnDurable(self._on_synced))
-        if all(map(self._can_probe, linked)):  # else the only healthy peer may be of a past release
-            check.id, check.asked = state.shared_ids.next(), linked[:PEERS_ASKED]
+        check.id = state.shared_ids.next()
+        check.asked = linked[:PEERS_ASKED]
         return [Send(node, FitnessProbe(FITNESS_PROBE, check.id)) for node in check.asked]
 
     def _on_synced(self, now_ms: float) -> list[Decision]:

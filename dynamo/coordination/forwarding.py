@@ -20,13 +20,10 @@ from dynamo.coordination.reads.partial_answers import choose_newer
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.crdt.changes import increments_counter
 from dynamo.errors import Code, Failure
-from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.events import Effect, Send, Source
 from dynamo.messages.fitness import FITNESS_PROBE, FitnessProbe, FitnessReport
 from dynamo.messages.kv import (
-    MERGEABLE_PUT,
     PARTIAL_GET_RESPONSE,
-    PUT,
     Failed,
     Get,
     GetResponse,
@@ -36,9 +33,7 @@ from dynamo.messages.kv import (
     PutResponse,
     failed,
 )
-from dynamo.messages.registry import Message
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_MIN, V_FITNESS_PROBES, V_MERGEABLE_PUTS, V_PARTIAL_READS
 from dynamo.records.idempotency import is_keyed
 from dynamo.util.timers import TimerWheel
 
@@ -146,8 +141,6 @@ class Forwarder(Component):
             full = Failure(Code.OVERLOADED, f"{limit} requests are being forwarded; retry later")
             state.count_refusal(full)
             return [Send(source, failed(request.id, full))]
-        if request.kind == MERGEABLE_PUT and state.protocol < V_MERGEABLE_PUTS:
-            request = request._replace(kind=PUT)
         id = self.next_id()
         until_ms = now_ms + state.timeout_ms(request.deadline_ms) + GRACE_MS
         others, is_write = tuple(linked[1:]), isinstance(request, Put)
@@ -161,13 +154,7 @@ class Forwarder(Component):
             self._increments[id] = _Increment(request, linked)
             return self._probe_next(id, now_ms)
         self._timers.add(now_ms + CHECK_MS, id)
-        return self._send(linked[0], request._replace(id=id))
-
-    def _send(self, owner: NodeId, request: Message) -> list[Effect]:
-        protocol = self._state.versions.links.get(owner, PROTOCOL_MIN)
-        if protocol < V_PARTIAL_READS:
-            request = downgrade_request(request, protocol)
-        return [Send(owner, request)]
+        return [Send(linked[0], request._replace(id=id))]
 
     def next_id(self) -> int:
         """Return an id for a forwarded request. All share it, because `Failed` answers any."""
@@ -202,7 +189,7 @@ class Forwarder(Component):
         self._open[id] = forward._replace(
             owner=owners[0], sent_ms=now_ms, alternatives=tuple(owners[1:])
         )
-        return self._send(owners[0], forward.get._replace(id=id, deadline_ms=left_ms))
+        return [Send(owners[0], forward.get._replace(id=id, deadline_ms=left_ms))]
 
     def take_report(self, node: NodeId, report: FitnessReport, now_ms: float) -> list[Effect]:
         """Send the increment that waits for this report, if there is one."""
@@ -278,9 +265,8 @@ class Forwarder(Component):
         node = owners[0] if owners else state.peers.by_preference(increment.owners, now_ms)[0]
         wait_ms = CHECK_MS + state.peers.round_trips.to_node_ms(node)
         self._timers.add(min(now_ms + wait_ms, forward.until_ms), id)
-        can_probe = state.versions.links.get(node, PROTOCOL_MIN) >= V_FITNESS_PROBES
         has_time = now_ms + 2 * wait_ms < forward.until_ms - GRACE_MS
-        if not (owners and can_probe and has_time) or now_ms < self._fit_until_ms.get(node, 0.0):
+        if not (owners and has_time) or now_ms < self._fit_until_ms.get(node, 0.0):
             return self._send_increment(id, node, now_ms)
         increment.probed = increment.owners.index(node) + 1
         self._open[id] = forward._replace(owner=node, sent_ms=now_ms)

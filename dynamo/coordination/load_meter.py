@@ -61,7 +61,6 @@ from dynamo.model.load import (
 from dynamo.model.placements import count_majority
 from dynamo.model.stale_reads import StaleCounts
 from dynamo.model.types import ItemKey, TableId
-from dynamo.protocol import V_CATCH_UP_NOTICES
 
 PERIOD_MS: Final = 2000.0
 SAMPLES_PER_PERIOD: Final = 2000
@@ -114,8 +113,6 @@ class SampledRead(NamedTuple):
     sort_key: bytes
     weight: float
     """The number of reads that it stands for."""
-    ignores_notices: bool
-    """Whether the client reads the replicas itself, even those that are catching up."""
 
 
 class _Stream:
@@ -183,8 +180,6 @@ class LoadMeter:
         self.slow: deque[SlowEntry] = deque(maxlen=SLOW_REQUESTS_MAX)
         self.find_caller: Callable[[Source, int], Caller] = _fail_unassigned
         """Takes a request's source and id."""
-        self.find_version: Callable[[Source], int] = _fail_unassigned
-        """Returns a client's protocol version."""
         self.on_slow: Callable[[SlowEntry], None]
         self.on_read: Callable[[SampledRead], None] = _fail_unassigned
         self.staleness: dict[int, StaleCounts] = {}
@@ -380,12 +375,12 @@ class LoadMeter:
         elif stream.has_values and (size := measure_value(raw, index)) >= 0:
             meter.value_bytes[find_bucket(float(size))] += stream.count
         if draw < stream.check_below:
-            self._choose_check(stream, raw, index, source)
+            self._choose_check(stream, raw, index)
         if stream.next_sample >= stream.next_plan:
             self._choose_stride(stream)
         stream.next_sample += stream.gap_min + draw % stream.gap_range
 
-    def _choose_check(self, stream: _Stream, raw: Any, index: int, source: Source) -> None:
+    def _choose_check(self, stream: _Stream, raw: Any, index: int) -> None:
         """Pass on a sampled read at random, so that each table gets its share of the checks."""
         meter = stream.table
         reads = sum([each.seen for each in meter.streams if each.kind in _PLAIN_READS])
@@ -396,8 +391,7 @@ class LoadMeter:
         stream.check_below = _MODULUS * stream.count / meter.reads_per_check
         if self._draw < stream.check_below and (item := find_item(raw, index)) is not None:
             weight = max(meter.reads_per_check, stream.count)
-            ignores_notices = stream.is_direct and self.find_version(source) < V_CATCH_UP_NOTICES
-            self.on_read(SampledRead(item[0], item[1], item[2], weight, ignores_notices))
+            self.on_read(SampledRead(item[0], item[1], item[2], weight))
 
     def _begin_period(self, now_ms: float) -> None:
         if self._tables:

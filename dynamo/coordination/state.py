@@ -26,7 +26,7 @@ from dynamo.model.types import Actor, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.watermarks import HeldHints, Watermarks
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import V_CLOCK_HOLD, ProtocolVersions
+from dynamo.protocol import ProtocolVersions
 from dynamo.records.record import EMPTY_RECORD, Record, RetryWindow
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.ring.joint import Rings
@@ -229,8 +229,7 @@ class CoordinatorState:
         ttl_ms = requested_ms or table.ttl_ms
         if ttl_ms <= 0:
             return ttl_ms
-        may_roll_back = self.protocol < V_CLOCK_HOLD
-        return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms, may_roll_back=may_roll_back)
+        return ttl_ms + self.peers.clocks.measure_ttl_margin_ms(ttl_ms)
 
     def describe_cluster(
         self,

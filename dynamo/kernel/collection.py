@@ -6,7 +6,6 @@ from collections.abc import Set as AbstractSet
 from dynamo.component import Component
 from dynamo.coordination.request_ids import SHARED
 from dynamo.coordination.state import CoordinatorState
-from dynamo.coordination.writes.lease import SavedLease
 from dynamo.due.index import (
     DELETED_RECORD,
     DELETED_REGISTER,
@@ -21,7 +20,6 @@ from dynamo.kernel.due_scan import DueScan
 from dynamo.kernel.due_work import DueWork
 from dynamo.model.types import PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
-from dynamo.protocol import V_DOCUMENT_EXPIRY, V_REGISTER_GC, V_STRIPPED_VALUES
 from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.repair.gc.expiry_check import ExpiryCheck
 from dynamo.repair.gc.hint_expiry import HintExpiry
@@ -77,9 +75,7 @@ class GarbageCollection:
             may_collect=self._is_stable,
             next_id=state.shared_ids.next,
             safety_check=safety_check,
-            may_compare=self._may_expire,
             ring=state.ring,
-            versions=state.versions,
             is_restoring=is_restoring,
         )
         removal = TombstoneRemoval(
@@ -109,7 +105,7 @@ class GarbageCollection:
                 stage,
                 state,
                 clock_ms=expiry_clock_ms,
-                may_collect=self._may_collect_registers,
+                may_collect=self._is_stable,
                 rewrite=lambda key, mark_ms, now_ms: wake_strong().rewrite(key, mark_ms, now_ms),
                 removal=removal,
                 is_restoring=is_restoring,
@@ -117,7 +113,6 @@ class GarbageCollection:
         self.work = DueWork(state, jobs, hints)
         self.components: list[Component] = [
             self.check,
-            SavedLease(state, wall_ms),
             documents,
             DueScan(state.store),
             self.work,
@@ -125,31 +120,23 @@ class GarbageCollection:
             removal,
         ]
 
-    def _may_expire(self) -> bool:
-        """A ring change or a restore could still deliver a touch."""
-        return (self._state.rings.target is None or self._is_resize) and self._is_restore_over()
-
     def _may_expire_in(self, place: Place) -> bool:
-        is_open = place.partition in self._ready and not self._is_restoring(place.table)
+        """A ring change or a restore could still deliver a touch."""
         state = self._state
-        if (
-            state.tables[place.table].conflict_rule == "crdt"
-            and state.protocol >= V_DOCUMENT_EXPIRY
-        ):
-            return is_open and self._is_restore_over()  # `DocumentCheck` covers both rings
-        return is_open and self._may_expire()
+        if place.partition not in self._ready or not self._is_open(place.table):
+            return False
+        if state.tables[place.table].conflict_rule == "crdt":
+            return True  # `DocumentCheck` covers both rings
+        return state.rings.target is None or self._is_resize
 
     def _is_stable(self) -> bool:
         """A ring change or a restore could bring back a deleted value."""
         return self._state.rings.target is None and self._is_restore_over()
 
     def _may_strip(self, place: Place) -> bool:
-        """An earlier release would merge a stripped value and its touched copy into neither."""
         state = self._state
-        if state.protocol < V_STRIPPED_VALUES or place.table not in state.tables:
-            return False
-        is_open = self._is_restore_over() and not self._is_restoring(place.table)
+        is_open = place.table in state.tables and self._is_open(place.table)
         return is_open and state.store.refusal() != MEMORY_FULL
 
-    def _may_collect_registers(self) -> bool:
-        return self._is_stable() and self._state.protocol >= V_REGISTER_GC
+    def _is_open(self, table: TableId) -> bool:
+        return self._is_restore_over() and not self._is_restoring(table)

@@ -80,7 +80,6 @@ from dynamo.model.keys import (
 )
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import BARRIER, RecordStore
-from dynamo.protocol import V_SHADOWED_TABLES
 from dynamo.records.record import Record
 from dynamo.repair.recovery.rebuild import MISSING, encode_partitions
 from dynamo.replica.change_reader import POLL_MS
@@ -559,8 +558,7 @@ class Kernel:
 
     def _send_cluster(self, source: Source, message: ClusterRequest, now: Instant) -> list[Effect]:
         addresses = self._reconfiguration.addresses()
-        schema = self._reconfiguration.topology.schema
-        shadowed = schema.shadowed if self.state.protocol >= V_SHADOWED_TABLES else None
+        shadowed = self._reconfiguration.topology.schema.shadowed
         tables = self._descriptions.describe(self.state.config.tables, shadowed)
         cluster = self.state.describe_cluster(message.id, tables, addresses, now.wall_ms)
         return [Send(source, self._fence.flag_tables(cluster))]

@@ -183,7 +183,7 @@ class NodeCore:
         """The configuration with the current epoch's tables."""
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
-        peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
+        peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions.links)
         run = f"{identity.actor} {identity.boot_count} {identity.started_ms}"
         self.policies = PolicyService(peers, run, store, config.security)
         has_authorization = config.security.authorization != "disabled"
@@ -195,7 +195,6 @@ class NodeCore:
             identity.actor if node.durability == "fsync" else run,
             node.limits.archive_bytes_max,
             lambda: self.topology.epoch,
-            lambda: upgrades.versions.active,
             lambda: self.policies.policy.encoded,
             lambda: self._is_on_image and self.kernel.missing_partitions() > 0,
         )
@@ -209,14 +208,13 @@ class NodeCore:
             timing.skew_ms_max, timing.handshake_timeout_ms, timing.probe_interval_ms
         )
         self._saved_clock = SavedClock(store, self.clock)
-        self.marks = ProgressMarks(store, upgrades.versions.links, timing.exchange_interval_ms)
+        self.marks = ProgressMarks(store, timing.exchange_interval_ms)
         self.witness_wait = WitnessWait(timing.handshake_timeout_ms)
         self.reconfiguration.awaited_witnesses = self.witness_wait.awaited
         self._reverted = RevertedDisks(
             identity.node,
             identity.incarnation,
             store,
-            upgrades.versions.links,
             has_recovered=self._has_recovered,
             is_owner=lambda: identity.node in self.topology.ring.names,
         )

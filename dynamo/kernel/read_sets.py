@@ -144,13 +144,9 @@ def _read_registers(state: CoordinatorState, message: kv.RegisterScan) -> ReadSe
     return ReadSet(scan=(*ranges[0], PAGE_ITEMS_MAX, False)) if ranges else ReadSet()
 
 
-def _read_listing(
-    state: CoordinatorState, message: anti_entropy.ListItems | passes.PullItems
-) -> ReadSet:
-    is_pull = isinstance(message, passes.PullItems)
-    leaf_count = count_leaves(message.leaves) if is_pull else len(message.leaves) // 2
+def _read_listing(state: CoordinatorState, message: passes.PullItems) -> ReadSet:
     scan = message.after, message.upto, ROWS_MAX, False
-    return ReadSet(scan=scan, skips_values=leaf_count <= SPARSE_LEAVES)
+    return ReadSet(scan=scan, skips_values=count_leaves(message.leaves) <= SPARSE_LEAVES)
 
 
 def _read_register_pass(state: CoordinatorState, wrapper: passes.RegisterPass) -> ReadSet:
@@ -206,7 +202,6 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     RegisterGets: _read_listed_registers,
     batch.ReplicaGets: _read_keys,
     batch.CopyGets: _read_keys,
-    anti_entropy.ReadItems: _read_keys,
     anti_entropy.TombstonesCollected: _read_rows,
     batch.ReplicaPuts: _read_rows,
     shipping.Shipment: _read_rows,
@@ -219,7 +214,6 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     kv.RefillScan: _read_partition,
     kv.DifferenceScan: _read_differences,
     kv.RegisterScan: _read_registers,
-    anti_entropy.ListItems: _read_listing,
     passes.PullItems: _read_listing,
     passes.FetchItems: _read_keys,
     passes.PulledItems: _read_rows,

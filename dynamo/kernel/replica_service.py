@@ -46,7 +46,6 @@ from dynamo.model.keys import table_of_key
 from dynamo.model.placements import count_in
 from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
-from dynamo.protocol import PROTOCOL_MIN, V_DIFFERENCE_SCANS, V_PAGE_PROOFS
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.differences import Differences
@@ -135,9 +134,8 @@ class ReplicaService(Component):
     def _scan(
         self, source: NodeId, message: ReplicaScan | RefillScan | RegisterScan, now: Instant
     ) -> list[Effect]:
-        protocol = self._state.versions.links.get(source, PROTOCOL_MIN)
         tables = self._list_copyable(source, isinstance(message, RefillScan))
-        response = self._replica.scan(source, message, protocol, tables)
+        response = self._replica.scan(source, message, tables)
         page, floors = response.message, self._floors.encoded
         assert isinstance(page, ReplicaPage), "a scan is answered with a page"
         page = page._replace(items=tuple(self._strip_page(page.items)))
@@ -147,17 +145,13 @@ class ReplicaService(Component):
         proves_absence = page.whole or (
             is_sound_image and message.partition in self._reverted.intact
         )
-        if (
-            protocol >= V_PAGE_PROOFS
-            and proves_absence
-            and (verified := self._floors.encode_verified())
-        ):
+        if proves_absence and (verified := self._floors.encode_verified()):
             page = page._replace(items=((VERIFIED_FLOORS_ROW, verified), *page.items))
         is_merged = (
             message.partition in self._reverted.merged and not self._state.store.damaged_keys
         )
         omits_nothing = (page.whole or is_sound_image or is_merged) and page.kind == REPLICA_PAGE
-        if protocol >= V_PAGE_PROOFS and omits_nothing and not isinstance(message, RegisterScan):
+        if omits_nothing and not isinstance(message, RegisterScan):
             listed = self._state.tables if tables is None else tables
             page = attach_vectors(page, self._vectors, message.partition, listed)
         return [Send(source, page)]
@@ -166,9 +160,7 @@ class ReplicaService(Component):
         self, source: NodeId, message: DifferenceScan, now: Instant
     ) -> list[Effect]:
         rows, is_last = self._differences.read_page(message, self._list_copyable(source, False))
-        page = self._replica.build_page(
-            source, message.id, message.partition, rows, is_last, V_DIFFERENCE_SCANS
-        )
+        page = self._replica.build_page(source, message.id, message.partition, rows, is_last)
         return [Send(source, page._replace(items=tuple(self._strip_page(page.items))))]
 
     def _list_copyable(self, peer: NodeId, is_refill: bool) -> set[TableId] | None:

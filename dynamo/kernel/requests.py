@@ -22,8 +22,7 @@ from dynamo.messages.events import Send, Source
 from dynamo.messages.kv import Get, OutcomeRequest, Put, failed
 from dynamo.messages.region_health import RegionProbe
 from dynamo.model.types import Instant, PartitionId
-from dynamo.protocol import V_IDEMPOTENCY_KEYS
-from dynamo.records.idempotency import KEYS_NEED_UPGRADE, is_keyed
+from dynamo.records.idempotency import is_keyed
 from dynamo.repair.recovery.rebuild import Rebuild
 
 NO_PARTITION: Final[frozenset[PartitionId]] = frozenset()
@@ -139,12 +138,6 @@ class RequestRouter:
             failure := state.check_deadline_and_epoch(message.deadline_ms, message.epoch)
         ) is not None:
             return [Send(source, failed(message.id, failure))]
-        if (
-            state.versions.active < V_IDEMPOTENCY_KEYS
-            and not isinstance(message, Get)
-            and is_keyed(message.operation)
-        ):
-            return [Send(source, failed(message.id, KEYS_NEED_UPGRADE))]
         if message.table in self._owning_all or (table := state.tables.get(message.table)) is None:
             return None
         partition, _ = state.place(message.table, message.key, b"")

@@ -12,13 +12,13 @@ class TableDescriptions:
 
     def __init__(self) -> None:
         self._tables: tuple[TableConfig, ...] = ()
-        self._shadowed: tuple[int, ...] | None = None
+        self._shadowed: tuple[int, ...] = ()
         self._described: tuple[Mapping[str, object], ...] = ()
 
     def describe(
-        self, tables: tuple[TableConfig, ...], shadowed: tuple[int, ...] | None
+        self, tables: tuple[TableConfig, ...], shadowed: tuple[int, ...]
     ) -> tuple[Mapping[str, object], ...]:
-        """`shadowed`: see `Schema`; None while the active protocol does not record it."""
+        """`shadowed`: see `Schema`."""
         added = list_appended(self._tables, tables)
         if added is None or shadowed != self._shadowed:
             added, self._described = tables, ()
@@ -27,7 +27,6 @@ class TableDescriptions:
         return self._described
 
     def _describe_table(self, table: TableConfig) -> Mapping[str, object]:
-        has_sole_name = self._shadowed is not None and table.id not in self._shadowed
-        if has_sole_name and table.name.startswith(ITEMS_PREFIX):
+        if table.id not in self._shadowed and table.name.startswith(ITEMS_PREFIX):
             return {**table.wire_fields, SOLE_NAME_FLAG: True}
         return table.wire_fields

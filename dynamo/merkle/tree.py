@@ -35,7 +35,6 @@ CHILDREN_BYTES: Final = 8 * FANOUT
 
 _LEAVES: Final = struct.Struct(f">{LEAVES}Q")
 _SAMPLED_LEAVES: Final = 128
-_CHILDREN: Final = struct.Struct(f">{FANOUT}Q")
 _EMPTY: Final = array("Q", bytes(TREE_BYTES))
 """Shared and copied on first write, because each epoch creates hundreds of often empty trees."""
 
@@ -99,16 +98,6 @@ class HashTree:
     def hash(self, node: int) -> int:
         """Return a node's hash (0 <= node < NODES). The root needs no recomputation."""
         return self._root if node == ROOT else self._nodes()[node]
-
-    def children(self, node: int) -> bytes:
-        """Pack an inner node's child hashes, for `differing` on another replica."""
-        return _CHILDREN.pack(*self.child_hashes(node))
-
-    def differing(self, node: int, theirs: bytes) -> list[int]:
-        """The children of an inner node whose hash differs from that in `theirs`."""
-        first = first_child(node)
-        pairs = zip(self.child_hashes(node), _CHILDREN.unpack(theirs), strict=True)
-        return [first + index for index, (one, other) in enumerate(pairs) if one != other]
 
     def pack_leaves(self) -> bytes:
         """Pack all leaves, for `locate` on another replica."""

@@ -1,32 +1,26 @@
 """Messages for anti-entropy and tombstone GC (dynamo.repair).
 
-CompareNodes ────────▶ NodesDiffer            descend the Merkle trees to differing leaves
 ReadSketch ──────────▶ TreeSketch             compute the keys of a few items that differ
-ListItems ───────────▶ ListItemsResponse      list the items under those leaves
-ReadItems ───────────▶ ReplicaPage            fetch the records that differ
 StableVectorRequest ─▶ StableVectorResponse   exchange stable version vectors
 GcSafetyRequest ─────▶ GcSafetyResponse       check for copies outside the owners
 TombstonesCollected                           remove the same tombstones on every owner
 AntiEntropyRequest ──▶ StatusResponse         a client triggers a round
-
-CompareNodes, ListItems and ReadItems are exchanged only with releases before 0.6.0.
 """
 
 from typing import Any, NamedTuple, TypeAlias
 
 from dynamo.merkle.sketch import KEY_BYTES_MAX, SUMS
-from dynamo.merkle.tree import CHILDREN_BYTES, LEAVES, NODES
-from dynamo.messages.floors import NODES_AT_ONCE_MAX, Floor, are_floors
+from dynamo.merkle.tree import LEAVES
+from dynamo.messages.floors import are_floors
 from dynamo.messages.permissions import CLUSTER_ADMIN
 from dynamo.messages.registry import declare
 from dynamo.messages.validation import (
     are_keyed_rows,
-    are_keys,
 )
 from dynamo.model.types import Actor, ItemKey, PartitionId
 
 KEYS_AT_ONCE_MAX = 256
-"""Keys per ReadItems. Records that do not fit in one page are requested again."""
+"""Keys per FetchItems. Records that do not fit in one page are requested again."""
 
 CLAIMS_AT_ONCE_MAX = 64
 """Partitions per stable vector message."""
@@ -35,9 +29,6 @@ PLACES_AT_ONCE_MAX = 256
 
 TreeNode: TypeAlias = tuple[PartitionId, int, int, int]
 """Partition, N, tree node index (dynamo.merkle.tree), hash."""
-Children: TypeAlias = tuple[PartitionId, int, int, bytes]
-"""Partition, N, tree node index, child hashes. The hashes are empty for a leaf, for an unknown
-tree, and when only the GC watermarks differ."""
 StableVectorEntry: TypeAlias = tuple[PartitionId, int, int, dict[Actor, int], dict[Actor, int]]
 """Partition, N, root hash (0 if unknown or unequal), the version vector up to which all dots were
 received, and the durable part of that vector."""
@@ -48,48 +39,10 @@ GcSafetyEntry: TypeAlias = tuple[int, int, dict[Actor, int]]
 """Partition, N, and per writer the counter up to which no dot exists only outside the owners."""
 
 
-def _is_tree_node(node: object) -> bool:
-    """Check a 4-tuple that starts with partition, N and tree node index."""
-    return (
-        type(node) is tuple
-        and len(node) == 4
-        and tuple(map(type, node[:3])) == (int, int, int)
-        and 0 <= node[0] < 1 << 16
-        and 0 <= node[2] < NODES
-    )
-
-
-def _check_nodes(raw: tuple[Any, ...]) -> bool:
-    bounded = len(raw[2]) <= NODES_AT_ONCE_MAX and are_floors(raw[3])
-    return bounded and all(
-        _is_tree_node(node) and type(node[3]) is int and 0 <= node[3] < 1 << 64 for node in raw[2]
-    )
-
-
-def _check_children(raw: tuple[Any, ...]) -> bool:
-    bounded = len(raw[3]) <= NODES_AT_ONCE_MAX and are_floors(raw[4])
-    return bounded and all(
-        _is_tree_node(node) and type(node[3]) is bytes and len(node[3]) in (0, CHILDREN_BYTES)
-        for node in raw[3]
-    )
-
-
-def _check_leaves(raw: tuple[Any, ...]) -> bool:
-    return 0 <= raw[2] < 1 << 16 and len(raw[4]) % 2 == 0 and len(raw[4]) <= 2 * LEAVES
-
-
 def _check_sketch(raw: tuple[Any, ...]) -> bool:
     return (len(raw[2]), len(raw[3])) in ((0, 0), (8 * LEAVES, SUMS)) and all(
         type(each) is bytes and len(each) <= KEY_BYTES_MAX + 1 for each in raw[3]
     )
-
-
-def _check_hashes(raw: tuple[Any, ...]) -> bool:
-    return are_keyed_rows(raw[2], (bytes, int)) and _is_version_vector(raw[4])
-
-
-def _check_keys(raw: tuple[Any, ...]) -> bool:
-    return len(raw[2]) <= KEYS_AT_ONCE_MAX and are_keys(raw[2])
 
 
 def _check_claims(raw: tuple[Any, ...]) -> bool:
@@ -137,36 +90,8 @@ def _is_version_vector(taken: dict[Any, Any]) -> bool:
     )
 
 
-class CompareNodes(NamedTuple):
-    """The sender's hashes of some tree nodes, with the GC watermarks of any roots among them.
-
-    An empty `nodes` ends the session.
-    """
-
-    kind: int
-    id: int
-    nodes: tuple[TreeNode, ...]
-    floors: tuple[Floor, ...] = ()
-
-
-COMPARE_NODES = declare(CompareNodes, 23, check=_check_nodes)
-
-
-class NodesDiffer(NamedTuple):
-    """The tree nodes whose hashes differ. `busy`: another session is running; retry later."""
-
-    kind: int
-    id: int
-    busy: bool
-    nodes: tuple[Children, ...]
-    floors: tuple[Floor, ...] = ()
-
-
-NODES_DIFFER = declare(NodesDiffer, 47, check=_check_children)
-
-
 class ReadSketch(NamedTuple):
-    """Request a tree's leaves and sketch. It needs protocol 11."""
+    """Request a tree's leaves and sketch."""
 
     kind: int
     id: int
@@ -187,51 +112,6 @@ class TreeSketch(NamedTuple):
 
 
 TREE_SKETCH = declare(TreeSketch, 244, check=_check_sketch)
-
-
-class ListItems(NamedTuple):
-    """Request a page of the items with after < key <= upto under `leaves` (two bytes each).
-
-    With an empty `upto`, it requests the recently written ones; older releases then list none.
-    """
-
-    kind: int
-    id: int
-    partition: PartitionId
-    n: int
-    leaves: bytes
-    after: ItemKey
-    upto: ItemKey
-
-
-LIST_ITEMS = declare(ListItems, 24, check=_check_leaves)
-
-
-class ListItemsResponse(NamedTuple):
-    """Keys and item hashes in order, complete through `upto`.
-
-    `taken` is the responder's stable vector: a missing tombstone that it covers was collected.
-    """
-
-    kind: int
-    id: int
-    items: tuple[tuple[ItemKey, int], ...]
-    upto: ItemKey
-    taken: dict[Actor, int]
-
-
-LIST_ITEMS_RESPONSE = declare(ListItemsResponse, 48, check=_check_hashes)
-
-
-class ReadItems(NamedTuple):
-    """Request these records in order, as many as fit in a page."""
-
-    kind: int
-    id: int
-    keys: tuple[ItemKey, ...]
-
-
-READ_ITEMS = declare(ReadItems, 25, check=_check_keys)
 
 
 class StableVectorRequest(NamedTuple):
@@ -280,7 +160,7 @@ GC_SAFETY_RESPONSE = declare(GcSafetyResponse, 64, check=_check_gc_response)
 
 
 class TombstonesCollected(NamedTuple):
-    """The keys and digests of tombstones that the sender has removed. It needs protocol 13.
+    """The keys and digests of tombstones that the sender has removed.
 
     `stable` is the stable vector that covers them, and `floor` the newest stamp in them. It is
     empty if a pass has found the tombstones at an owner that may have lost its vector.

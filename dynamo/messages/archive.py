@@ -1,4 +1,4 @@
-"""Messages of continuous backup. They need protocol 11, and the reports 12.
+"""Messages of continuous backup.
 
 FollowLog, MarkLog, StopArchive ─▶ LogPosition
 ReportTables, ReportTrial ───────▶ LogPosition
@@ -25,7 +25,7 @@ RENEW, HOLD, MARK, RESUME = range(4)
 
 
 def join_stream(name: str, lease: str) -> str:
-    """Return the `stream` of a position that was offered under `lease`. It needs protocol 14."""
+    """Return the `stream` of a position that was offered under `lease`."""
     return f"{name}#{lease}" if lease else name
 
 

@@ -131,7 +131,7 @@ BATCH_RESPONSE = declare(BatchResponse, 82, check=_check_response)
 
 
 class ContentionNotice(NamedTuple):
-    """Asks a client to pace its bulk work, because others use the node. `id` is 0. Protocol 13."""
+    """Asks a client to pace its bulk work, because others use the node. `id` is 0."""
 
     kind: int
     id: int
@@ -162,10 +162,10 @@ REPLICA_GETS = declare(
 
 
 class CopyGets(NamedTuple):
-    """Like `ReplicaGets`, for the merge of any member's record and hints (protocol 14).
+    """Like `ReplicaGets`, for the merge of any member's record and hints.
 
-    A member in another epoch refuses every item. Only 0.6.0 sets `absent` and `since_ms`, in order
-    to delete without those members; later releases refuse that too.
+    A member in another epoch refuses every item. `absent` and `since_ms` are always empty and 0,
+    and remain because the last release expects them.
     """
 
     kind: int
@@ -179,30 +179,6 @@ class CopyGets(NamedTuple):
 
 COPY_GETS = declare(
     CopyGets, 520, check=lambda raw: _check_replica_gets(raw) and are_all(raw[5], str)
-)
-
-
-class OutageReport(NamedTuple):
-    """The members to which the sender has had no link since a cluster time. Only 0.6.0 sends it."""
-
-    kind: int
-    absent: tuple[NodeId, ...]
-    since_ms: int
-
-
-OUTAGE_REPORT = declare(OutageReport, 550, check=lambda raw: are_all(raw[1], str))
-
-
-class DocumentsExpired(NamedTuple):
-    """The `ReplicaPuts` items of documents deleted without `absent`. Only 0.6.0 sends it."""
-
-    kind: int
-    absent: tuple[NodeId, ...]
-    items: tuple[tuple[ItemKey, bytes, bytes], ...]
-
-
-DOCUMENTS_EXPIRED = declare(
-    DocumentsExpired, 551, check=lambda raw: are_all(raw[1], str) and _check_replica_puts(raw)
 )
 
 

@@ -1,4 +1,4 @@
-"""How readers learn that a node is catching up (design/requests.md#catching-up). Protocol 13.
+"""How readers learn that a node is catching up (design/requests.md#catching-up).
 
 CatchUpWatch ─▶ a CatchUpNotice after each change, until the link closes
 """

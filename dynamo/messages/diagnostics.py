@@ -1,4 +1,4 @@
-"""Messages for `dynamo doctor`, `load` and `log`, and the console. Protocol 10 unless noted."""
+"""Messages for `dynamo doctor`, `load` and `log`, and the console."""
 
 from typing import Any, NamedTuple
 
@@ -47,7 +47,7 @@ REGIONAL_STATUS_REQUEST = declare(
 
 
 class LoadRequest(NamedTuple):
-    """Request the load of the last `seconds`, as far as the sender may see it. Protocol 12."""
+    """Request the load of the last `seconds`, as far as the sender may see it."""
 
     kind: int
     id: int
@@ -81,7 +81,7 @@ LOAD_RESPONSE = declare(LoadResponse, 371)
 
 
 class ConfigureLog(NamedTuple):
-    """Change a process's logging until it restarts; returns a LoadResponse. Protocol 12."""
+    """Change a process's logging until it restarts; returns a LoadResponse."""
 
     kind: int
     id: int

@@ -49,7 +49,7 @@ class PeerUp(NamedTuple):
     protocol: int = PROTOCOL_MAX
     """The version negotiated for the link."""
     clock: ClockReading | None = None
-    """From the peer's handshake; absent before protocol 12."""
+    """From the peer's handshake."""
     incarnation: str = ""
     """From the peer's handshake."""
 

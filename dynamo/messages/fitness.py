@@ -1,4 +1,4 @@
-"""The probe with which clients and coordinators find a slow node. Protocol 12.
+"""The probe with which clients and coordinators find a slow node.
 
 See design/requests.md#slow-nodes.
 """

@@ -98,7 +98,7 @@ GOSSIP_PULL = declare(GossipPull, 52, check=_check_rumours)
 
 
 class ClockRequest(NamedTuple):
-    """Accompanies a GossipPush from protocol 12 on. `sent_ms` is the sender's monotonic time."""
+    """Accompanies a GossipPush. `sent_ms` is the sender's monotonic time."""
 
     kind: int
     sent_ms: int
@@ -134,7 +134,7 @@ def _check_hold(raw: tuple[Any, ...]) -> bool:
 
 
 class ClockHold(NamedTuple):
-    """The sender's system time and its `dynamo.model.clock_hold.Hold`. Protocol 13."""
+    """The sender's system time and its `dynamo.model.clock_hold.Hold`."""
 
     kind: int
     clock_ms: int

@@ -82,7 +82,7 @@ class Hello(NamedTuple):
     is_administrative: bool = False
     """From a client: it may use the connections that a full node reserves. It grants no access."""
     founding_limits: tuple[int, ...] = ()
-    """To a node, once protocol 13 is active: the `Limits` that the fingerprint covers."""
+    """To a node: the `Limits` that the fingerprint covers."""
     limits: tuple[int, ...] = ()
     authorization: str = ""
     layout: str = ""

@@ -88,7 +88,7 @@ class Get(NamedTuple):
     blocking_repair: bool = False
     """Respond only once the result is durable on W owners."""
     pr: int = NO_PR
-    """See `dynamo.model.pr`. Protocol 18."""
+    """See `dynamo.model.pr`."""
 
 
 GET = declare(
@@ -143,7 +143,7 @@ CLUSTER_REQUEST = declare(ClusterRequest, 14, from_clients=True, permission=ANY_
 
 
 class RequestExpired(NamedTuple):
-    """The request took longer to arrive than its sender allowed, and was not run. Protocol 16."""
+    """The request took longer to arrive than its sender allowed, and was not run."""
 
     kind: int
     id: int
@@ -226,7 +226,7 @@ REPLICA_SCAN = declare(ReplicaScan, 22, check=lambda raw: 0 <= raw[2] < 1 << 16)
 
 
 class RefillScan(NamedTuple):
-    """A ReplicaScan from another region that also asks for its local tables. Needs protocol 11."""
+    """A ReplicaScan from another region that also asks for its local tables."""
 
     kind: int
     id: int
@@ -238,7 +238,7 @@ REFILL_SCAN = declare(RefillScan, 290, check=lambda raw: 0 <= raw[2] < 1 << 16)
 
 
 class RegisterScan(NamedTuple):
-    """Like ReplicaScan, for the registers of some strong tables only. Needs protocol 11."""
+    """Like ReplicaScan, for the registers of some strong tables only."""
 
     kind: int
     id: int
@@ -260,7 +260,7 @@ PackedLeaves = tuple[tuple[int, bytes, bytes], ...]
 
 
 class DifferenceScan(NamedTuple):
-    """Like ReplicaScan, for the rows under other Merkle leaves than these. Needs protocol 17."""
+    """Like ReplicaScan, for the rows under other Merkle leaves than these."""
 
     kind: int
     id: int
@@ -301,7 +301,7 @@ class PutResponse(NamedTuple):
     context: bytes
     stamp: Stamp
     expires_ms: int = 0
-    """When the written value expires, in ms since 1970; 0 if it never does. Protocol 12."""
+    """When the written value expires, in ms since 1970; 0 if it never does."""
 
 
 PUT_RESPONSE = declare(PutResponse, 30, absent=(NOT_REPORTED,))
@@ -316,7 +316,7 @@ class GetResponse(NamedTuple):
     context: bytes
     stamp: Stamp
     expires_ms: int = 0
-    """When the last value expires, in ms since 1970; 0 if it never does. Protocol 12."""
+    """When the last value expires, in ms since 1970; 0 if it never does."""
 
 
 GET_RESPONSE = declare(GetResponse, 31, check=check_get_response, absent=(NOT_REPORTED,))
@@ -465,7 +465,7 @@ class ReplicaPage(NamedTuple):
 
 REPLICA_PAGE = declare(ReplicaPage, 45, check=_check_page)
 REPLICA_PARTIAL_PAGE = declare(ReplicaPage, 155, check=_check_page)
-"""A page whose partition has corrupt records, which are omitted (protocol 10)."""
+"""A page whose partition has corrupt records, which are omitted."""
 
 
 def failed(request: int, failure: Failure) -> Failed:

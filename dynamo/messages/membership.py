@@ -43,7 +43,7 @@ class EpochReport(NamedTuple):
     `epoch` is the one it holds durably. `lacking` pairs a reason with the partitions still to be
     copied (two bytes each). `hints` counts its stored hints. `in_sync` tells whether it has
     synchronized with its co-owners since a table's quorums were altered. `is_watched` tells whether
-    it serves a change stream that the ring change could end (protocol 17).
+    it serves a change stream that the ring change could end.
     """
 
     kind: int
@@ -61,7 +61,7 @@ EPOCH_REPORT = declare(EpochReport, 54, check=_check_reasons, absent=(False,))
 class VoteLost(NamedTuple):
     """Precedes each `EpochReport` of a member that has lost its disk and has no vote yet.
 
-    Without a majority, no epoch can record that loss. Needs protocol 18.
+    Without a majority, no epoch can record that loss.
     """
 
     kind: int
@@ -111,7 +111,7 @@ ADMIN_RESPONSE = declare(AdminResponse, 57)
 
 
 class AnnounceNode(NamedTuple):
-    """A node waits to join (dynamo.membership.reconfiguration.candidates). Protocol 16.
+    """A node waits to join (dynamo.membership.reconfiguration.candidates).
 
     Any node's certificate may send it. The response is an `AdminResponse`.
     """
@@ -171,7 +171,7 @@ EPOCH_CONFIRMED = declare(EpochConfirmed, 176)
 
 
 class EpochQuery(NamedTuple):
-    """Ask a voter for its epoch (protocol 11)."""
+    """Ask a voter for its epoch."""
 
     kind: int
     id: int
@@ -192,7 +192,7 @@ EPOCH_ANSWER = declare(EpochAnswer, 178)
 
 
 class JoinQuery(NamedTuple):
-    """Ask a voter whether this epoch is the newest (dynamo.membership.join_check). Protocol 12."""
+    """Ask a voter whether this epoch is the newest (dynamo.membership.join_check)."""
 
     kind: int
     id: int
@@ -225,7 +225,7 @@ NEW_EPOCH = declare(NewEpoch, 110)
 
 
 class ProtocolState(NamedTuple):
-    """The sender's active protocol version and the one it was bootstrapped with (protocol 10)."""
+    """The sender's active protocol version and the one it was bootstrapped with."""
 
     kind: int
     active: int
@@ -236,10 +236,7 @@ PROTOCOL_STATE = declare(ProtocolState, 111)
 
 
 class ProgressMark(NamedTuple):
-    """The sender's disk durably has this mark (dynamo.repair.recovery.progress_marks).
-
-    Protocol 13.
-    """
+    """The sender's disk durably has this mark (dynamo.repair.recovery.progress_marks)."""
 
     kind: int
     boot: int
@@ -250,7 +247,7 @@ PROGRESS_MARK = declare(ProgressMark, 440)
 
 
 class DiskReverted(NamedTuple):
-    """The sender's disk is an image (dynamo.repair.recovery.reverted_disks). Protocol 14."""
+    """The sender's disk is an image (dynamo.repair.recovery.reverted_disks)."""
 
     kind: int
     is_rebuilding: bool
@@ -261,7 +258,7 @@ DISK_REVERTED = declare(DiskReverted, 500)
 
 
 class DiskLost(NamedTuple):
-    """The sender rebuilds without an image, and has heard a `DiskReverted`. Protocol 14."""
+    """The sender rebuilds without an image, and has heard a `DiskReverted`."""
 
     kind: int
     is_rebuilding: bool

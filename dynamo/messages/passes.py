@@ -1,4 +1,4 @@
-"""Messages of repair passes (dynamo.repair.passes). They need protocol 11, as regions do.
+"""Messages of repair passes (dynamo.repair.passes).
 
 CatchUpQuery ────▶ CatchUpTrees     ask a local co-owner which trees it has yet to pull
 ComparePass ─────▶ PassDiffers      descend the Merkle trees to differing leaves
@@ -192,7 +192,7 @@ PASS_DECLINED = declare(PassDeclined, 252)
 
 
 class RegisterPass(NamedTuple):
-    """Wraps a message of a pass that compares the registers of strong tables. Protocol 12."""
+    """Wraps a message of a pass that compares the registers of strong tables."""
 
     kind: int
     message: tuple[Any, ...]

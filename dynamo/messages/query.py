@@ -74,7 +74,7 @@ class Query(NamedTuple):
     limit: int
     r: int
     pr: int = NO_PR
-    """See `dynamo.model.pr`; a scan ignores it. Protocol 18."""
+    """See `dynamo.model.pr`; a scan ignores it."""
 
 
 QUERY = declare(
@@ -156,7 +156,7 @@ REPLICA_QUERY = declare(
 
 
 class RegisterQuery(NamedTuple):
-    """A ReplicaQuery for a strong table, answered with votes in place of records. Protocol 10."""
+    """A ReplicaQuery for a strong table, answered with votes in place of records."""
 
     kind: int
     id: int
@@ -172,7 +172,7 @@ REGISTER_QUERY = declare(RegisterQuery, 160, check=_check_replica_query)
 
 
 class HintQuery(NamedTuple):
-    """Request a fallback node's first hints in a range. Protocol 18."""
+    """Request a fallback node's first hints in a range."""
 
     kind: int
     id: int
@@ -191,7 +191,7 @@ HINT_QUERY = declare(
 
 
 class EmptyCheck(NamedTuple):
-    """Ask how many of these partitions, from the first, have no row of a table. Protocol 10."""
+    """Ask how many of these partitions, from the first, have no row of a table."""
 
     kind: int
     id: int

@@ -1,4 +1,4 @@
-"""Messages for direct reads of strong items (dynamo.strong.direct_reads). Protocol 12.
+"""Messages for direct reads of strong items (dynamo.strong.direct_reads).
 
 RegisterGets ─▶ RegisterVotes or ReplicaRefused      client to owner
 """

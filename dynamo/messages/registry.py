@@ -72,6 +72,8 @@ class MessageSpec:
 
 SPECS: Final[dict[int, MessageSpec]] = {}
 """Every declared message, by kind."""
+RETIRED_KINDS: Final = frozenset([23, 24, 25, 47, 48, 550, 551])
+"""The kinds of messages that only earlier releases have. They are never reused."""
 
 
 def declare(
@@ -99,15 +101,17 @@ def declare(
         recovery: How to treat it after disk loss (`dynamo.kernel.recovery_guard`).
         absent: The values of the last fields in a message from a release that lacks them
             (`dynamo.messages.downgrade`).
-        takes_timeout: Whether a client may append the ms that it will wait, from protocol 12 on.
+        takes_timeout: Whether a client may append the ms that it will wait.
             Only the check on arrival sees them (`dynamo.coordination.deadlines`).
-        expires: Whether a client appends the ms within which the request must arrive, from protocol
-            16 on. Set it if the handler cannot tell a late copy of a change from a new one.
+        expires: Whether a client appends the ms within which the request must arrive. Set it
+            if the handler cannot tell a late copy of a change from a new one.
     """
     name = message_type.__name__
     if kind in SPECS:
         owner = SPECS[kind].message_type.__name__
         raise ValueError(f"kind {kind} belongs to {owner}; choose an unused number for {name}")
+    if kind in RETIRED_KINDS:
+        raise ValueError(f"kind {kind} is retired; choose an unused number for {name}")
     spec = MessageSpec(
         message_type,
         check,

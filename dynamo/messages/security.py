@@ -1,7 +1,7 @@
-"""Messages for users, roles and the audit log (dynamo.security). All need at least protocol 10.
+"""Messages for users, roles and the audit log (dynamo.security).
 
 PolicyCommand, PolicyQuery, WhoAmI ─▶ PolicyResponse   client to any node
-PolicyExport, PolicyImport ─────────▶ PolicyResponse   backup and restore; protocol 11
+PolicyExport, PolicyImport ─────────▶ PolicyResponse   backup and restore
 SigningKeyRequest, DenialReport ────▶ PolicyResponse   DynamoDB gateway to any node
 AuditRequest ───────────────────────▶ AuditPage        client to the node that keeps the log
 PolicyFetch ────────────────────────▶ PolicyState      between nodes, after a PolicyVersion

@@ -5,7 +5,7 @@
     HandoffRequest, PullRequest ▶ CatchUpResponse   the two steps of a catch-up
     ShippingReport, Watermark                       periodic, within and between regions
 
-Only the members of a ring with regions send them, and such a ring needs protocol 11.
+Only the members of a ring with regions send them.
 """
 
 from typing import Any, NamedTuple

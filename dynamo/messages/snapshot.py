@@ -96,7 +96,7 @@ SNAPSHOT_BEGUN = declare(SnapshotBegun, 132, check=lambda raw: are_all(raw[5], s
 
 
 class SelectTables(NamedTuple):
-    """Leave all other tables out of the pinned data (protocol 11). An empty page follows."""
+    """Leave all other tables out of the pinned data. An empty page follows."""
 
     kind: int
     id: int
@@ -138,7 +138,7 @@ SNAPSHOT_PAGE = declare(SnapshotPage, 133, check=lambda raw: are_records(raw[2])
 
 
 class JoinSnapshot(NamedTuple):
-    """Read a view from further connections (protocol 14). An empty page follows.
+    """Read a view from further connections. An empty page follows.
 
     The connection that pinned the view sets the token, and the others present it.
     """
@@ -158,7 +158,7 @@ JOIN_SNAPSHOT = declare(
 
 
 class SurveySnapshot(NamedTuple):
-    """Request the Merkle roots of the pinned data, and what they leave out (protocol 14).
+    """Request the Merkle roots of the pinned data, and what they leave out.
 
     The node logs the backup's random `nonce`, so that a later backup can detect a revert.
     """
@@ -198,7 +198,7 @@ SNAPSHOT_SURVEY = declare(SnapshotSurvey, 512, check=_check_survey)
 
 
 class HashSnapshot(NamedTuple):
-    """Request the Merkle hashes of some tables' items with after < key < until (protocol 14).
+    """Request the Merkle hashes of some tables' items with after < key < until.
 
     `prefix` selects registers or hints. It is part of neither the bounds nor the returned keys.
     """
@@ -233,7 +233,7 @@ SNAPSHOT_HASHES = declare(
 
 
 class FetchSnapshot(NamedTuple):
-    """Request a page with the first of these keys (protocol 14). An absent record is empty."""
+    """Request a page with the first of these keys. An absent record is empty."""
 
     kind: int
     id: int
@@ -312,7 +312,7 @@ RESTORED = declare(Restored, 137)
 
 
 class RestoreAccess(NamedTuple):
-    """Let this connection use the tables that a restore has closed. No response (protocol 11)."""
+    """Let this connection use the tables that a restore has closed. No response."""
 
     kind: int
     token: str
@@ -324,7 +324,7 @@ RESTORE_ACCESS = declare(
 
 
 class OccupancyRequest(NamedTuple):
-    """Ask whether the node holds any data (protocol 11)."""
+    """Ask whether the node holds any data."""
 
     kind: int
     id: int

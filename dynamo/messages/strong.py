@@ -86,7 +86,7 @@ def _check_puts(raw: tuple[Any, ...]) -> bool:
 
 
 class StrongPuts(NamedTuple):
-    """The first attempts of several `StrongPut`s. Protocol 12.
+    """The first attempts of several `StrongPut`s.
 
     Write number n, counted from 1, is answered under `id | n << ITEM_ID_SHIFT` as soon as it ends.
     A Failed under `id` itself means that none was begun.
@@ -120,7 +120,7 @@ STRONG_GET = declare(StrongGet, 91, from_clients=True, permission=READ_ITEM)
 
 
 class StrongCount(NamedTuple):
-    """A StrongGet that reports the version of a deletion too, until it is collected. Protocol 10.
+    """A StrongGet that reports the version of a deletion too, until it is collected.
 
     Two equal responses show that an absent item was not written in between.
     """
@@ -151,7 +151,7 @@ class StrongTouch(NamedTuple):
     expected: int
     ttl_ms: int
     operation: OperationId = OperationId(b"")
-    """Unless it is empty, the touch leaves a receipt, once protocol 16 is active."""
+    """Unless it is empty, the touch leaves a receipt."""
     retried: bool = False
 
 
@@ -182,7 +182,7 @@ class Increment(NamedTuple):
 
 
 class StrongIncrement(NamedTuple):
-    """Apply an `Increment`. Protocol 14 must be active.
+    """Apply an `Increment`.
 
     The response has the item's number in place of its version and, for AS_FIELD, its current value.
     """
@@ -251,7 +251,7 @@ Edit: TypeAlias = Pop | Expire | Extend
 
 
 class StrongPop(NamedTuple):
-    """Apply a `Pop`. Protocol 15 must be active. The response has the removed version."""
+    """Apply a `Pop`. The response has the removed version."""
 
     kind: int
     id: int
@@ -269,7 +269,7 @@ STRONG_POP = declare(StrongPop, 591, from_clients=True, permission=WRITE_ITEM)
 
 
 class StrongExpire(NamedTuple):
-    """Apply an `Expire`. Protocol 15 must be active."""
+    """Apply an `Expire`."""
 
     kind: int
     id: int
@@ -297,7 +297,7 @@ STRONG_EXPIRE = declare(
 
 
 class StrongPrepare(NamedTuple):
-    """Run the prepare phase of an item's next write now. A node may ignore it. Protocol 11."""
+    """Run the prepare phase of an item's next write now. A node may ignore it."""
 
     kind: int
     table: TableId
@@ -311,8 +311,7 @@ STRONG_PREPARE = declare(StrongPrepare, 315, from_clients=True, permission=WRITE
 class StrongResponse(NamedTuple):
     """A `dynamo.strong.register.Verdict`, with the current value for a get or a conflict.
 
-    An applied touch has it too, unless its proposer is older than protocol 15, or the item has
-    changed since an earlier attempt was applied.
+    An applied touch has it too, unless the item has changed since an earlier attempt was applied.
     """
 
     kind: int
@@ -323,14 +322,14 @@ class StrongResponse(NamedTuple):
     final: bool
     """Whether every other attempt of the operation must reach the same verdict."""
     expires_ms: int = 0
-    """When `payload`, or the value that a put wrote, expires, as in `GetResponse`. Protocol 12."""
+    """When `payload`, or the value that a put wrote, expires, as in `GetResponse`."""
 
 
 STRONG_RESPONSE = declare(StrongResponse, 92, absent=(NOT_REPORTED,))
 
 
 class StrongReceived(NamedTuple):
-    """A forwarded request has arrived, and its response will follow. Protocol 11."""
+    """A forwarded request has arrived, and its response will follow."""
 
     kind: int
     id: int
@@ -366,11 +365,11 @@ ACCEPT_REQUEST = declare(AcceptRequest, 94, check=check_accept)
 
 RESERVE_PREPARE = declare(PrepareRequest, 200, check=check_prepare)
 RESERVE_ACCEPT = declare(AcceptRequest, 201, check=check_accept)
-"""The phases of a round that adds no data, and may therefore use the disk reserve. Protocol 11."""
+"""The phases of a round that adds no data, and may therefore use the disk reserve."""
 
 JOINER_ACCEPT = declare(AcceptRequest, 360, check=check_accept)
 """Repeats an accept that a majority of the old owners has durably accepted. It goes only to a
-joining node that has asked for it with the refusal AWAITS_OLD_OWNERS. Protocol 12."""
+joining node that has asked for it with the refusal AWAITS_OLD_OWNERS."""
 AWAITS_OLD_OWNERS = "is joining, and votes after the old owners"
 """A wire value: do not reword it."""
 
@@ -437,7 +436,7 @@ def _is_batch(raw: tuple[Any, ...]) -> bool:
 
 
 class PrepareBatch(NamedTuple):
-    """Several `PrepareRequest`s of the kind PREPARE_REQUEST. Protocol 12, as are the next three."""
+    """Several `PrepareRequest`s of the kind PREPARE_REQUEST."""
 
     kind: int
     requests: tuple[tuple[Any, ...], ...]
@@ -487,7 +486,7 @@ ACCEPTED_BATCH = declare(
 
 
 class TombstoneCheck(NamedTuple):
-    """Ask an owner which of these it has durably accepted last. Protocol 10."""
+    """Ask an owner which of these it has durably accepted last."""
 
     kind: int
     id: int

@@ -1,4 +1,4 @@
-"""Messages of the nodes' transaction service (dynamo.transactions.service). Protocol 11."""
+"""Messages of the nodes' transaction service (dynamo.transactions.service)."""
 
 from typing import NamedTuple
 

@@ -14,10 +14,10 @@ FOREVER_MS = -1
 """As `ttl_ms`: never expire, even if the table has a TTL."""
 KEEP_MS = -(1 << 40)
 """As a StrongPut's `ttl_ms`: an existing item keeps its expiry, and a new one gets the table's TTL.
-A Put's `ttl_ms` below it is KEEP_MS minus an expiry time. Both need protocol 12."""
+A Put's `ttl_ms` below it is KEEP_MS minus an expiry time."""
 _LATEST_EXPIRY_MS = 1 << 47
 NOT_REPORTED = -1
-"""As a response's `expires_ms`: unknown, as from or through a node before protocol 12."""
+"""As a response's `expires_ms`: unknown, as after a retry whose value was replaced."""
 
 
 class Touch(NamedTuple):
@@ -33,11 +33,11 @@ class Touch(NamedTuple):
     ttl_ms: int
     w: int
     stamp: int = 0
-    """The caller's clock; newer values need a confirmation. 0 extends any value. Protocol 16."""
+    """The caller's clock; newer values need a confirmation. 0 extends any value."""
     confirmed: bytes = b""
-    """The `operations` of a `ConfirmTouch`. Protocol 16."""
+    """The `operations` of a `ConfirmTouch`."""
     pr: int = NO_PR
-    """See `dynamo.model.pr`. Protocol 18."""
+    """See `dynamo.model.pr`."""
 
 
 _ABSENT = 0, b"", NO_PR
@@ -49,7 +49,7 @@ TOUCH = declare(
 class GetAndTouch(NamedTuple):
     """A Touch that reads at least `r` owners (0: the table's R) and is answered by a GetResponse.
 
-    The response has no payload if no value was extended. Needs protocol 15 on the client's link.
+    The response has no payload if no value was extended.
     """
 
     kind: int
@@ -95,7 +95,7 @@ TOUCH_RESPONSE = declare(TouchResponse, 121)
 class ConfirmTouch(NamedTuple):
     """The item has a value that is newer than the touch's stamp (`dynamo.records.touch_scope`).
 
-    A caller that still waits repeats the touch with `operations`. Protocol 16.
+    A caller that still waits repeats the touch with `operations`.
     """
 
     kind: int

@@ -1,4 +1,4 @@
-"""Messages of the advisory queue of a contended item (dynamo.strong.turns). Protocol 14.
+"""Messages of the advisory queue of a contended item (dynamo.strong.turns).
 
 TurnRequest ─▶ TurnResponse when the turn begins, or Failed
 TurnUpdate ──▶ no response

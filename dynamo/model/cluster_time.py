@@ -99,10 +99,6 @@ class ClusterTime:
         self._host, self.host_count = "", 1
         self._samples: dict[NodeId, _Sample] = {}
         """The newest comes last."""
-        self.contact_ms: int | None = None
-        """The cluster time of the latest request that another host answered; in a cluster on one
-        host, another node. A restart sets the saved one (dynamo.coordination.writes.lease)."""
-        self._node = ""
         self._own_ms = inf
         self._first_own_ms: float | None = None
         self._first_ms = 0.0
@@ -145,7 +141,6 @@ class ClusterTime:
     def set_hosts(self, me: NodeId, hosts: Mapping[NodeId, str]) -> None:
         """Set the host of each member, and drop the samples of former members."""
         self._hosts, self._host = hosts, hosts.get(me, node_of(me))
-        self._node = node_of(me)
         self.host_count = len({self._host, *hosts.values()})
         self._samples = {node: each for node, each in self._samples.items() if node in hosts}
         self._recheck_ms = self._steady_until_ms = -inf
@@ -202,8 +197,6 @@ class ClusterTime:
         # A round trip across a jump would fit any time, and one across a sleep is outdated.
         if now_ms - took_ms >= self._resumed_ms and now_ms - took_ms > self._woke_ms:
             self._add(node, reading, now_ms, took_ms, took_ms / 2)
-            if self._is_confirmed and self._is_elsewhere(node):
-                self.contact_ms = int(now_ms - took_ms + self._offset_ms)
 
     def learn_from_handshake(self, node: NodeId, reading: ClockReading, now_ms: float) -> None:
         """Record a reading of unknown age, which cannot set a confirmed time back.
@@ -230,15 +223,12 @@ class ClusterTime:
                 self._reference_ms = offset_ms - self._held_ms
                 self._decide(now_ms)
 
-    def measure_ttl_margin_ms(self, ttl_ms: int, *, may_roll_back: bool = False) -> int:
-        """Return how far the cluster time may jump ahead during a TTL that starts now.
-
-        A rollback can end the hold at any time, because older releases do not load it.
-        """
+    def measure_ttl_margin_ms(self, ttl_ms: int) -> int:
+        """Return how far the cluster time may jump ahead during a TTL that starts now."""
         if not self.hold:
             return self._ttl_margin_ms
         end_ms = self._last_ms + self._reference_ms + self._held_ms + ttl_ms
-        return max(self._held_ms - find_behind_ms(self.hold, inf if may_roll_back else end_ms), 0)
+        return max(self._held_ms - find_behind_ms(self.hold, end_ms), 0)
 
     def limit_deletion_ms(self, wall_ms: int) -> int:
         """Return the time by which background jobs delete at a cluster time, on any thread."""
@@ -304,11 +294,6 @@ class ClusterTime:
     @property
     def _held_ms(self) -> int:
         return self.hold[0].behind_ms if self.hold else 0
-
-    def _is_elsewhere(self, node: NodeId) -> bool:
-        if node not in self._hosts or node_of(node) == self._node:
-            return False
-        return self.host_count == 1 or self._hosts[node] != self._host
 
     def _add(
         self, node: NodeId, reading: ClockReading, now_ms: float, age_ms_max: float, age_ms: float

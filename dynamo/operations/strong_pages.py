@@ -1,8 +1,7 @@
 """Complete a page of a strong table by reading the items that its coordinator left unresolved.
 
 Each item is linearizable by itself: it is what a get would have returned at some moment during the
-call. The page is not a snapshot. Protocol 9 coordinators resolve no items
-(design/strong-tables.md#queries).
+call. The page is not a snapshot (design/strong-tables.md#queries).
 """
 
 from collections.abc import Awaitable, Callable

@@ -139,7 +139,7 @@ def apply_touch(
 
 
 def strip_expired(record: Record, now_ms: int) -> Record:
-    """Return the record without the payloads of its expired values. Needs protocol 14."""
+    """Return the record without the payloads of its expired values."""
     expired = expired_operations(record, now_ms)
     values = [v._replace(payload=None) if v.operation in expired else v for v in record.values]
     return record._replace(values=tuple(values))

@@ -17,11 +17,6 @@ from typing import Final
 from dynamo.errors import Code, Failure
 from dynamo.model.types import OperationId
 
-KEYS_NEED_UPGRADE: Final = Failure(
-    Code.NOT_SERVING,
-    "idempotency keys need protocol 10; upgrade every node and run `dynamo upgrade finalize`",
-)
-
 KEY_IS_USED: Final = Failure(
     Code.INVALID_REQUEST,
     "the idempotency key was used for another request to this item; give each write its own key, "

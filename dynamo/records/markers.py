@@ -6,8 +6,7 @@ that its coordinator lacked therefore still join the generation when the records
 There are two kinds. An *anchor* keeps one dot, so no concurrent change undoes a touch.
 A *renewal* takes a new dot, so no concurrent delete of the item undoes a change.
 
-A marker always has an expiry. An emptied document is thus collected, and clients of earlier
-releases skip the marker. Nodes need protocol 14.
+A marker always has an expiry. An emptied document is thus collected.
 
 See design/records.md#expiry-of-documents.
 """

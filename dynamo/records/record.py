@@ -670,7 +670,7 @@ def _is_later_write(operation: OperationId, value: Value) -> bool:
 def _extend_earlier_attempts(values: tuple[Value, ...], expiries: Expiries) -> Expiries:
     """Let no attempt of an `lww` winner expire before a later one.
 
-    Releases before protocol 15 expect one attempt, and may read or reap by an earlier one's expiry.
+    Every release must do so, or two replicas would merge the same records differently.
     """
     ends: dict[OperationId, int] = {}
     end = 0

@@ -6,7 +6,7 @@ took the write.
 Invariant: a read relies on its quorum only if it began after its region had received all that the
 session may have seen or written in another. Times are Unix seconds.
 
-The times are stored as one more item in the session's token, so that older clients can parse it.
+The times are stored as one more item in the session's token.
 
 See design/regions.md#sessions-and-streams.
 """

@@ -45,7 +45,6 @@ class CopyLedger:
         timing: Timing,
         previous: CopyLedger | None,
         *,
-        is_comparable: Callable[[NodeId], bool],
         list_behind: Callable[[NodeId], Collection[TreeName]],
     ) -> None:
         self._trees, self._in_sync = state.trees, state.in_sync
@@ -53,7 +52,6 @@ class CopyLedger:
         self._patience_ms = timing.request_timeout_ms
         """How long the replacement of a rejected write may take."""
         self._diverged_ms = DIVERGED_INTERVALS * timing.exchange_interval_ms
-        self.is_comparable = is_comparable
         self.list_behind = list_behind
         """Returns the trees that are known to need a catch-up from another region."""
         self.awaited: dict[ItemKey, float] = {}
@@ -110,12 +108,8 @@ class CopyLedger:
         unequal: dict[NodeId, list[PartitionId]] = {}
         diverged: dict[NodeId, list[PartitionId]] = {}
         compared_ms: list[float] = []
-        not_compared: list[NodeId] = []
         for peer in self._in_sync.co_owners():
             shared = [name for name in self._in_sync.names(peer) if name[1] == placement]
-            if shared and not self.is_comparable(peer):
-                not_compared.append(peer)
-                continue
             behind, since_ms = self.list_behind(peer), doubted_ms.get(peer, inf)
             for name in shared:
                 merged_ms = self._in_sync.merged_ms(peer, name)
@@ -130,7 +124,6 @@ class CopyLedger:
             "unconfirmed": unconfirmed,
             "unequal": unequal,
             "diverged": diverged,
-            "not_compared": not_compared,
             "compared_age_ms": _measure_age_ms(compared_ms, now_ms),
             "swept_age_ms": _measure_age_ms([self._swept_ms.get(at, 0.0) for at in owned], now_ms),
         }

@@ -2,7 +2,7 @@
 
 Invariant: a page omits no item up to its last key. A replica that is rebuilding or finds a corrupt
 record refuses, because missing items would look deleted. For a strong table it must be a voter, and
-it returns votes (only keys to a protocol 9 coordinator).
+it returns votes.
 
 Pages of index rows and change logs leave tombstones out (design/transactions.md#index-reads).
 Another replica's outdated row is harmless there: index rows only nominate items, and a log's rows

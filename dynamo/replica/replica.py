@@ -11,7 +11,6 @@ coordinator. Size and sibling limits apply to clients, so a merge never fails on
 
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Final
 
 from dynamo.component import OnDurable
 from dynamo.errors import CorruptData
@@ -64,7 +63,6 @@ from dynamo.ports import (
     OTHER_BASE,
     UNKNOWN_TABLE,
 )
-from dynamo.protocol import PROTOCOL_MIN, V_PARTIAL_PAGES
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record, has_valid_digest
 from dynamo.records.patch import apply_patch, is_patch
 from dynamo.records.record import (
@@ -81,9 +79,6 @@ from dynamo.replica.collaborators import LocalNode, MissedWrites, ReplicaStore, 
 
 PAGE_ITEMS_MAX = 256
 PAGE_BYTES_MAX = 1 << 20
-LEGACY_SCAN_REFUSALS: Final = 20
-"""Scans by protocol 9 peers, which cannot read partial pages, that a partition with a corrupt
-record declines. Raising it leaves more time for the repair; lowering it ends their wait sooner."""
 
 
 class Replica:
@@ -113,8 +108,6 @@ class Replica:
         self._ready = ready
         self._is_valid_source = is_valid_source
         self._replication_factors = sorted({table.placement for table in node.tables.values()})
-        self._declined_scans: dict[PartitionId, int] = {}
-        """Protocol 9 scans declined because of corrupt records, by partition."""
         self.damaged: list[ItemKey] = []
         """Corrupt keys. The kernel drains this list and repairs them."""
 
@@ -435,10 +428,9 @@ class Replica:
         self,
         source: Source,
         message: ReplicaScan | RefillScan | RegisterScan,
-        protocol: int = PROTOCOL_MIN,
         only_tables: AbstractSet[TableId] | None = None,
     ) -> Send:
-        """Return one page of a partition for a rebuilding peer whose link uses `protocol`.
+        """Return one page of a partition for a rebuilding peer.
 
         `only_tables` restricts it to the tables that the peer may have.
         """
@@ -456,9 +448,7 @@ class Replica:
         else:
             found = self._rows(partition, after)
         is_last = len(found) < PAGE_ITEMS_MAX
-        return Send(
-            source, self.build_page(source, message.id, partition, found, is_last, protocol)
-        )
+        return Send(source, self.build_page(source, message.id, partition, found, is_last))
 
     def build_page(
         self,
@@ -467,7 +457,6 @@ class Replica:
         partition: PartitionId,
         found: list[tuple[ItemKey, bytes]],
         is_last: bool,
-        protocol: int,
     ) -> ReplicaPage:
         """Return as many of a partition's rows as fit a page. `is_last`: no others follow."""
         size = 0
@@ -480,11 +469,7 @@ class Replica:
         last = is_last and len(items) == len(found)
         kind, whole = REPLICA_PAGE, partition in self._ready
         if whole and self._has_corrupt_records(partition):
-            if protocol >= V_PARTIAL_PAGES:
-                kind = REPLICA_PARTIAL_PAGE
-            else:
-                self._declined_scans[partition] = self._declined_scans.get(partition, 0) + 1
-                whole = self._declined_scans[partition] > LEGACY_SCAN_REFUSALS
+            kind = REPLICA_PARTIAL_PAGE
         whole = whole and self._is_valid_source(source, partition)
         floors = self._stale.floors([(partition, n) for n in self._replication_factors])
         return ReplicaPage(kind, id, tuple(items), last, whole, floors)
@@ -497,7 +482,6 @@ class Replica:
         spans = (partition_bounds(partition), register_bounds(partition))
         hit = [ItemKey(key) for key in found if any(low < key < high for low, high in spans)]
         if not hit and len(found) < DAMAGED_KEYS_MAX:
-            self._declined_scans.pop(partition, None)
             return False
         self.damaged += hit
         return True

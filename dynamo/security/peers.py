@@ -1,11 +1,10 @@
 """The nodes with which the policy and the audit heads are exchanged."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes, node_of
-from dynamo.protocol import V_USERS, ProtocolVersions
 
 
 class Peers(NamedTuple):
@@ -13,7 +12,7 @@ class Peers(NamedTuple):
 
     me: NodeId
     members: Callable[[], tuple[NodeId, ...]]
-    versions: ProtocolVersions
+    links: Collection[NodeId]
 
     def can_confirm(self, member: NodeId) -> bool:
         """Return whether catching up with a member shows that nothing was missed.
@@ -27,7 +26,3 @@ class Peers(NamedTuple):
     def needs_no_peer(self) -> bool:
         """Return whether this is the first worker of the cluster's only node."""
         return {*map(node_of, self.members())} == {self.me}
-
-    def linked(self) -> list[NodeId]:
-        """Return the connected nodes that know these messages."""
-        return [node for node, version in self.versions.links.items() if version >= V_USERS]

@@ -69,14 +69,14 @@ class TableLimit(_Fact, frozen=True):
 
 
 class SharedTokens(_Fact, frozen=True):
-    """Until then, a user who lost `tx-tokens` may retry a token from before. Needs protocol 11."""
+    """Until then, a user who lost `tx-tokens` may retry a token from before."""
 
     user: str
     until_ms: int
 
 
 class Removal(_Fact, frozen=True):
-    """The tombstone of a fact, kept until every member has it. Needs protocol 16."""
+    """The tombstone of a fact, kept until every member has it."""
 
     digest: bytes
 

@@ -13,7 +13,7 @@ each other, so an empty policy denies a user only once every member has announce
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -41,7 +41,6 @@ from dynamo.messages.security import (
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import RecordStore
-from dynamo.protocol import V_NODE_TRANSACTIONS, V_POLICY_TOMBSTONES, V_USER_BACKUPS
 from dynamo.security.access_keys import redact
 from dynamo.security.commands import LIMIT_TABLE, Change, Planner, describe_policy
 from dynamo.security.peers import Peers
@@ -142,7 +141,7 @@ class PolicyService(Component):
             silent, self._fetch = self._fetch[0], None
             self._announced[silent] = self._announced.pop(silent)  # Ask the others first.
         is_in_use = self.policy.version or self._config.authorization != "disabled"
-        return [*self._announce(self._peers.linked() if is_in_use else ()), *self._proceed(now_ms)]
+        return [*self._announce(self._peers.links if is_in_use else ()), *self._proceed(now_ms)]
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._announced.pop(node, None)
@@ -194,8 +193,6 @@ class PolicyService(Component):
                 Policy.decoded(message.policy),
                 self._config.admins,
                 has_users=is_enabled,
-                # An older release would take a hash for a secret that signs DynamoDB requests.
-                has_hashes=self._peers.versions.active >= V_USER_BACKUPS,
             )
         except InvalidRequest as error:
             return [_respond(source, message.id, "refused", redact(str(error)))]
@@ -216,9 +213,9 @@ class PolicyService(Component):
             if policy.find(Removal):
                 text += ", and reconnect or remove any member that is down"
             return [_respond(source, id, "refused", text)]
-        if self._peers.versions.active >= V_NODE_TRANSACTIONS:
-            added, ended = plan_handovers(self.policy, policy, now.wall_ms)
-            policy = policy.changed(self._actor, added, ended) if added or ended else policy
+        added, ended = plan_handovers(self.policy, policy, now.wall_ms)
+        if added or ended:
+            policy = policy.changed(self._actor, added, ended)
         until_ms = now.monotonic_ms + CONFIRM_MS
         self._commands.append(
             _PendingCommand(source, id, policy.version, until_ms, result, change.added)
@@ -228,8 +225,6 @@ class PolicyService(Component):
 
     def _add_tombstones(self, change: Change) -> Change:
         """Also collect the earlier ones, if no member can have an addition that missed them."""
-        if self._peers.versions.active < V_POLICY_TOMBSTONES:
-            return change
         tombstones = plan_removals(*change)
         others = {*self._peers.members(), *self._announced} - {self._peers.me}
         is_stable = all(self._announced.get(node) == self.policy.version for node in others)
@@ -286,9 +281,9 @@ class PolicyService(Component):
     def _on_durable(self, policy: Policy, now_ms: float) -> list[Effect]:
         self._durable = policy.version
         self._told.clear()
-        return [*self._announce(self._peers.linked()), *self._finish_commands(now_ms)]
+        return [*self._announce(self._peers.links), *self._finish_commands(now_ms)]
 
-    def _announce(self, nodes: Sequence[NodeId]) -> list[Effect]:
+    def _announce(self, nodes: Iterable[NodeId]) -> list[Effect]:
         untold = [node for node in nodes if node not in self._told]
         self._told.update(untold)
         message = PolicyVersion(POLICY_VERSION, tuple(self._durable.items()))
@@ -318,7 +313,7 @@ class PolicyService(Component):
         while self._commands:
             command = self._commands[0]
             lacking = [node for node in members if not self._check_confirmation(command, node)]
-            if now_ms < command.until_ms and not {self._peers.me, *self._peers.linked()}.isdisjoint(
+            if now_ms < command.until_ms and not {self._peers.me, *self._peers.links}.isdisjoint(
                 lacking
             ):
                 break

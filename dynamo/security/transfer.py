@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from dynamo.messages.permissions import Access
-from dynamo.security.access_keys import hash_secret, is_hashed
+from dynamo.security.access_keys import hash_secret
 from dynamo.security.commands import check_fact
 from dynamo.security.policy import (
     Fact,
@@ -47,12 +47,11 @@ def hash_secrets(policy: Policy) -> Policy:
 
 
 def plan_import(
-    present: Policy, saved: Policy, admins: Collection[str], *, has_users: bool, has_hashes: bool
+    present: Policy, saved: Policy, admins: Collection[str], *, has_users: bool
 ) -> ImportPlan:
     """Return what to add to `present`. Raises InvalidRequest for a malformed fact.
 
-    `admins` are those of cluster.yml. `has_users` says whether the cluster has authorization, and
-    `has_hashes` whether all its nodes understand hashed secrets.
+    `admins` are those of cluster.yml. `has_users` says whether the cluster has authorization.
     """
     for fact in saved.facts.values():
         check_fact(fact)
@@ -73,12 +72,7 @@ def plan_import(
         if user in admins:
             plan.skipped.append(f"user {user} is left out because it is in security.admins")
         elif _plan_user(user, now, then, plan):
-            plan.added.extend(key for key in keys if has_hashes or not is_hashed(key.secret))
-            if not has_hashes and any(is_hashed(key.secret) for key in keys):
-                plan.skipped.append(
-                    f"the access keys of {user} are left out; run `dynamo upgrade finalize`, then "
-                    "restore with --only-users"
-                )
+            plan.added.extend(keys)
     return plan
 
 

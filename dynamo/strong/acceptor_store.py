@@ -67,7 +67,6 @@ from dynamo.model.keys import partition_of_key, register_key, table_of_key
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, BEHIND, COPIED, CORRUPT, DISK_FULL, MEMORY_FULL, RecordStore
-from dynamo.protocol import V_MEMORY_PROMISES
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import INITIAL_ACCEPTOR, NO_BALLOT, Acceptor, Ballot, hash_ballot
 from dynamo.strong.chain import build_link
@@ -97,10 +96,6 @@ class AcceptorView(Protocol):
     epoch: int
     tables: dict[TableId, TableConfig]
     rewinds: Rewinds
-
-    @property
-    def protocol(self) -> int:
-        """The cluster's active protocol version."""
 
 
 class AcceptorStore(Component):
@@ -291,11 +286,9 @@ class AcceptorStore(Component):
         return new_tuple(AcceptorStateResponse, fields)
 
     def _promise_in_memory(self, key: ItemKey, ballot: Ballot) -> bool:
-        """Earlier releases ignore the fence for absent registers, so they must not come back."""
         store_key = register_key(key)
         return (
-            self._state.protocol >= V_MEMORY_PROMISES
-            and self._store.get(store_key) is None
+            self._store.get(store_key) is None
             and self._store.is_durable(store_key)
             and self._promises.keep_in_memory(key, ballot)
         )

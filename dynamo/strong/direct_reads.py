@@ -8,8 +8,7 @@ It has no vote on an item that it has only copied, that is corrupt or awaits a s
 has expired, because that must be decided first. No item waits for the disk to sync another.
 
 A direct read counts against the rate limits of each owner that it asks, and is absent from the
-coordinators' latency metrics. Clients of 0.2.0 and 0.3.0 use an older message,
-`AcceptorStateRequest`, which nodes still answer.
+coordinators' latency metrics.
 
 See design/requests.md#strong-reads.
 """

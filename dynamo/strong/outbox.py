@@ -33,7 +33,6 @@ from dynamo.messages.strong import (
     PromiseBatch,
 )
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_STRONG_BATCHES
 from dynamo.util.tuples import new_tuple
 
 BATCHED_BYTES_MAX: Final = 16 << 10
@@ -52,9 +51,7 @@ _BATCHES: Final[dict[type[Any], tuple[Any, int]]] = {
 class PaxosOutbox:
     """The proposer's requests. The kernel sends them at the end of each event."""
 
-    def __init__(self, get_protocol: Callable[[], int]) -> None:
-        """`get_protocol` returns the cluster's active version."""
-        self._get_protocol = get_protocol
+    def __init__(self) -> None:
         self._waiting: list[tuple[NodeId, Any]] = []
         self._alone: list[Effect] = []
         self.is_empty = True
@@ -74,7 +71,7 @@ class PaxosOutbox:
         effects, waiting = self._alone, self._waiting
         self._alone, self._waiting, self.is_empty = [], [], True
         has_several_for_a_node = len(dict(waiting)) < len(waiting)
-        if has_several_for_a_node and self._get_protocol() >= V_STRONG_BATCHES:
+        if has_several_for_a_node:
             waiting = _combine_by_node(waiting)
         effects += map(_new_send, waiting)
         return effects

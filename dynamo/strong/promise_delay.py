@@ -36,7 +36,7 @@ class PromiseDelay(Component):
         """`is_uncompared` returns whether an item awaits its first pass with a co-owner."""
         self._state, self._is_uncompared, self._answer = state, is_uncompared, answer
         self._delayed: deque[tuple[float, Source, list[PrepareRequest]]] = deque()
-        """One entry for each message: a proposer of an older release cannot read a batch."""
+        """One entry for each message."""
         self._count = 0
 
     def admit(

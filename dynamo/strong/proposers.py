@@ -57,7 +57,6 @@ from dynamo.model.round_trips import RoundTrips
 from dynamo.model.system_tables import CATALOG
 from dynamo.model.types import ItemKey, NodeId, PartitionId
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL, UNKNOWN_TABLE
-from dynamo.protocol import V_DISK_RESERVE, V_PUT_RECEIPTS
 from dynamo.records.idempotency import is_keyed
 from dynamo.records.record import RETRIED_FACTOR, RetryWindow
 from dynamo.strong.acceptor import Acceptor, Ballot
@@ -214,7 +213,7 @@ class Proposer:
         """Items that wait for room under LARGE_ROUNDS_BYTES_MAX."""
         self._pauses = IncrementPauses(timers, self._round_trips, self._enqueue)
         self.counter = 0
-        self.outbox = PaxosOutbox(lambda: state.protocol)
+        self.outbox = PaxosOutbox()
 
     def voter_set(self, key: ItemKey) -> VoterSet:
         rings, table = self._state.rings, self._state.tables[table_of_key(key)]
@@ -526,8 +525,7 @@ class Proposer:
             return decide_increment(register, change, request.increment, self._window)
         if request.edit is not None:
             return decide_edit(register, change, request.edit, self._window)
-        uses_slots = self._state.protocol >= V_PUT_RECEIPTS  # an older proposer misses a receipt
-        return decide(register, change, self._window, uses_slots=uses_slots)
+        return decide(register, change, self._window)
 
     def _refuse(
         self, item: _ItemQueue, request: StrongRequest, before: Register, after: Register
@@ -615,7 +613,7 @@ class Proposer:
         self._requeue(item)
         if not rejected.rejected_by_counter:
             is_full = DISK_FULL in rejected.against.values()
-            if is_full and not item.uses_reserve and self._state.protocol >= V_DISK_RESERVE:
+            if is_full and not item.uses_reserve:
                 return self._start_reserve_round(item, now_ms)
             return self._fail_without_quorum(item, rejected.against, now_ms)
         return self._retry_round(item, rejected, now_ms)

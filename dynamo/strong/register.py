@@ -105,7 +105,7 @@ class RegisterChange(NamedTuple):
 
 
 NO_OPERATION = OperationId(b"")
-"""Marks a touch that leaves no receipt, as before protocol 16."""
+"""Marks a touch that leaves no receipt."""
 
 
 Outcomes = tuple[tuple[OperationId, int], ...]
@@ -183,12 +183,9 @@ def report_current(
 
 
 def decide(
-    register: Register, change: RegisterChange, window: RetryWindow, *, uses_slots: bool = True
+    register: Register, change: RegisterChange, window: RetryWindow
 ) -> tuple[Register, ChangeOutcome]:
-    """Return the register after the change, and the outcome.
-
-    Without `uses_slots` the outcome goes where releases before protocol 18 look for it.
-    """
+    """Return the register after the change, and the outcome."""
     operation, expected, payload, retried, expires_ms, keeps_expiry = change
     if operation == NO_OPERATION:
         return _apply_touch(register, change)
@@ -199,7 +196,7 @@ def decide(
         return register, found
     if operation_stamp(operation) <= register.floor:
         return register, ChangeOutcome(Verdict.FORGOTTEN, register.newest_stamp)
-    uses_slots = uses_slots and expected != NEVER and is_in_slot(operation)
+    uses_slots = expected != NEVER and is_in_slot(operation)
     if expected != ANY_VERSION and expected != register.version:
         # A past version can never match again. An absent item or a future version can.
         is_past = 0 < expected <= changes

@@ -37,13 +37,11 @@ from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import RecordStore
-from dynamo.protocol import V_IDEMPOTENCY_KEYS, V_STRONG_EDITS, V_STRONG_INCREMENTS, V_TOUCH_IDS
-from dynamo.records.idempotency import KEY_IS_USED, KEYS_NEED_UPGRADE, is_keyed, write_identity
+from dynamo.records.idempotency import KEY_IS_USED, write_identity
 from dynamo.records.restamping import refuse_old_write
 from dynamo.ring.joint import Rings
 from dynamo.strong.acceptor import Acceptor
-from dynamo.strong.edits import EDITS_NEED_UPGRADE
-from dynamo.strong.increments import ID_IS_SPENT, NEEDS_UPGRADE, validate_increment
+from dynamo.strong.increments import ID_IS_SPENT, validate_increment
 from dynamo.strong.register import (
     ANY_VERSION,
     NO_OPERATION,
@@ -61,11 +59,6 @@ INTERNAL_SOURCE = -1
 EXPIRY_UNCHECKED = Failure(
     Code.NOT_SERVING,
     "the item has expired by this node's clock, which no other host has confirmed; retry",
-)
-_TOUCH_KEYS_NEED_UPGRADE = Failure(
-    Code.NOT_SERVING,
-    "a touch with an idempotency key needs protocol 16; upgrade every node and run "
-    "`dynamo upgrade finalize`",
 )
 _INVALID_OPERATION = Failure(
     Code.INVALID_REQUEST, f"an operation id must have {OPERATION_BYTES} bytes"
@@ -96,10 +89,6 @@ class CoordinatorView(Protocol):
     peers: Any
     admission: Any
     load: Any
-
-    @property
-    def protocol(self) -> int:
-        """The cluster's active protocol version."""
 
     def choose_ttl_ms(self, table: TableConfig, requested_ms: int) -> int:
         """Return the TTL of a write, counted from the cluster time; 0 or less for none."""
@@ -296,8 +285,6 @@ class RequestTracker:
         operation, payload, keeps_expiry = put.operation, put.payload, put.ttl_ms == KEEP_MS
         if len(operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if is_keyed(operation) and self._state.protocol < V_IDEMPOTENCY_KEYS:
-            return KEYS_NEED_UPGRADE
         if failure := check_value_size(self._state, put.table, payload):
             return failure
         if not keeps_expiry and (failure := validate_ttl(put.ttl_ms)):
@@ -313,10 +300,6 @@ class RequestTracker:
     ) -> Failure | None:
         if len(message.operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if (
-            self._state.protocol < V_STRONG_INCREMENTS
-        ):  # an older proposer would discard the receipts
-            return NEEDS_UPGRADE
         request.increment = increment = _slice_increment(message)
         if failure := validate_increment(increment) or validate_ttl(message.ttl_ms):
             return failure
@@ -333,11 +316,7 @@ class RequestTracker:
         operation, expires_ms = touch.operation, self._expiry_ms(touch, wall_ms)
         if len(operation) not in (0, OPERATION_BYTES):
             return _INVALID_OPERATION
-        if self._state.protocol < V_TOUCH_IDS:  # an older proposer would ignore the receipt
-            if is_keyed(operation):
-                return _TOUCH_KEYS_NEED_UPGRADE
-            operation = NO_OPERATION
-        elif operation != NO_OPERATION:
+        if operation != NO_OPERATION:
             request.edit = Extend(touch.expected)
         request.change = RegisterChange(operation, touch.expected, None, touch.retried, expires_ms)
         return None
@@ -347,10 +326,6 @@ class RequestTracker:
     ) -> Failure | None:
         if len(edit.operation) != OPERATION_BYTES:
             return _INVALID_OPERATION
-        if (
-            self._state.protocol < V_STRONG_EDITS
-        ):  # an older proposer would discard the removed values
-            return EDITS_NEED_UPGRADE
         if isinstance(edit, StrongPop):
             request.edit, expires_ms = Pop(edit.read_version), 0
         elif failure := validate_ttl(edit.ttl_ms):

@@ -18,13 +18,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from dynamo.errors import Code
-from dynamo.messages.downgrade import downgrade_request
 from dynamo.messages.events import Effect, Send
 from dynamo.messages.kv import Failed, failure_of
 from dynamo.messages.strong import StrongResponse
 from dynamo.model.keys import partition_of_key, table_of_key
 from dynamo.model.types import ItemKey, NodeId
-from dynamo.protocol import V_TOUCH_IDS
 from dynamo.strong.home import list_home_first
 from dynamo.strong.proposers import Proposer, Timers
 from dynamo.strong.requests import ChangeMessage, CoordinatorView, RequestTracker, StrongRequest
@@ -91,14 +89,7 @@ class HomeRouter:
         request.tried = True
         self._timers.add(now_ms + CHECK_MS, partial(self._check, id))
         state.metrics.forwards += 1
-        return [
-            Send(
-                owner,
-                downgrade_request(message, state.protocol)
-                if state.protocol < V_TOUCH_IDS
-                else message,
-            )
-        ]
+        return [Send(owner, message)]
 
     def is_proposer(self, key: ItemKey, now_ms: float) -> bool:
         """Return whether this node would run the item's next write round itself."""

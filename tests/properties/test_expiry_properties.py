@@ -7,12 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from plugins.example_counts import scale_examples
 
-from dynamo.messages.archive import LOG_PAGE
-from dynamo.messages.downgrade import downgrade_for_client
-from dynamo.messages.snapshot import SNAPSHOT_PAGE
 from dynamo.model.causal_history import Dot
 from dynamo.model.types import Actor, OperationId, Stamp
-from dynamo.protocol import PROTOCOL_13
 from dynamo.records.codec import compute_mark, decode_record, encode_record
 from dynamo.records.expiry import (
     delete_expired,
@@ -186,21 +182,3 @@ def test_stripping_hides_nothing_that_any_replica_has_extended(moves, rule, time
         live_values(each, now) for each in (join(join(a, b), c), join(join(x, y), z))
     )
     assert {value.operation for value in stripped} == {value.operation for value in whole}
-
-
-@given(steps, rules, st.tuples(moment, moment, moment), st.sampled_from([SNAPSHOT_PAGE, LOG_PAGE]))
-@settings(max_examples=scale_examples(300))
-def test_an_earlier_backup_program_can_merge_stripped_values(moves, rule, times, kind) -> None:
-    """Its merge differs only for values that differ under one dot."""
-    model = run_steps(rule, moves)
-    (x, y, z), join, now = model.records, model.join, max(times)
-    rows = [
-        (bytes(8), encode_record(each))
-        for each in map(strip_expired, model.records, times, strict=False)
-    ]
-    page = downgrade_for_client(PROTOCOL_13, (kind, 1, tuple(rows), True, 0))
-    a, b, c = (decode_record(data) for _, data in page[2])
-    values = {*a.values, *b.values, *c.values}
-    assert len({(value.actor, value.counter) for value in values}) == len(values)
-    saved, whole = (live_values(each, now) for each in (join(join(a, b), c), join(join(x, y), z)))
-    assert {value.operation for value in saved} == {value.operation for value in whole}

@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.merkle.tree import FIRST_LEAF, ROOT, HashTree, is_leaf, leaf_of
+from dynamo.merkle.tree import FANOUT, FIRST_LEAF, ROOT, HashTree, first_child, is_leaf, leaf_of
 from dynamo.model.types import ItemKey
 from dynamo.records.codec import MARK_AT
 from dynamo.records.fingerprint import fingerprint
@@ -33,7 +33,8 @@ def differing_leaves(one: HashTree, other: HashTree) -> set[int]:
     """Descend from the root into the differing nodes, as anti-entropy does."""
     nodes = [] if one.hash(ROOT) == other.hash(ROOT) else [ROOT]
     while nodes and not is_leaf(nodes[0]):
-        nodes = [child for node in nodes for child in one.differing(node, other.children(node))]
+        children = [first_child(node) + at for node in nodes for at in range(FANOUT)]
+        nodes = [child for child in children if one.hash(child) != other.hash(child)]
     return {node - FIRST_LEAF for node in nodes}
 
 

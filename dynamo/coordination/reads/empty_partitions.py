@@ -27,7 +27,6 @@ from dynamo.messages.query import (
 )
 from dynamo.model.keys import table_bounds
 from dynamo.model.types import NodeId, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_MIN, V_EMPTY_PARTITIONS
 
 PEERS_MAX = 12
 """Nodes asked for one page. Raising it: fewer pages in large clusters, with more messages each."""
@@ -110,13 +109,8 @@ class EmptyPartitionSkipper(Exchanges):
 
     def _plan(self, page: _Extension, table: TableConfig, r: int, now_ms: float) -> None:
         """Choose a quorum for each following partition, up to the first that has a local row."""
-        state, links = self._state, self._state.versions.links
-        able = [
-            node
-            for node in state.rings.members
-            if links.get(node, PROTOCOL_MIN) >= V_EMPTY_PARTITIONS
-        ]
-        peers = state.peers.by_preference(able, now_ms)
+        state = self._state
+        peers = state.peers.by_preference(list(state.rings.members), now_ms)
         is_covered = any(each.covers(page) for each in self._open)
         reach = OVERLAP_PARTITIONS if is_covered else EMPTY_CHECK_PARTITIONS_MAX
         last = min(state.ring.partitions, page.first + reach)
@@ -141,7 +135,7 @@ def _count_empty(reply: Reply) -> int:
 
 
 def _end_page(response: Send, page: _Extension) -> Send:
-    """End the page at the start of the last empty partition, as protocol 9 clients can follow."""
+    """End the page at the start of the last empty partition, where the client resumes."""
     assert isinstance(response.message, QueryResponse), "only a page can be extended"
     upto, _ = table_bounds(PartitionId(page.end - 1), page.table)
     return Send(response.to, response.message._replace(upto=upto))

@@ -15,7 +15,6 @@ from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.messages.catch_up import CATCH_UP_NOTICE, CATCH_UP_WATCH, CatchUpNotice, CatchUpWatch
 from dynamo.messages.events import Send, Source
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import V_CATCH_UP_NOTICES, ProtocolVersions
 from dynamo.ring.joint import Rings
 
 CHECK_INTERVAL_MS: Final = 50.0
@@ -56,13 +55,9 @@ class Freshness:
         self.watchers[source] = None
         return [*notices, self._notify(source)] if self._me in self.behind else notices
 
-    def watch(self, nodes: Sequence[NodeId], versions: ProtocolVersions) -> list[Send]:
+    def watch(self, nodes: Sequence[NodeId]) -> list[Send]:
         """Return the messages that must precede a partial read from these linked peers."""
-        new = [
-            node
-            for node in nodes
-            if node not in self._watched and versions.links.get(node, 0) >= V_CATCH_UP_NOTICES
-        ]
+        new = [node for node in nodes if node not in self._watched and node in self._peers.up]
         self._watched.update(new)
         return [Send(node, CatchUpWatch(CATCH_UP_WATCH, 0)) for node in new]
 

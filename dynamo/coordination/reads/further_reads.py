@@ -61,7 +61,7 @@ def prefer_current(state: CoordinatorState, get: PendingGet, now_ms: float) -> l
     messages: list[Decision] = [*freshness.refresh(now_ms)]
     current_needed = state.rings.count_current_needed(table, get.partial_r)
     if not get.read.answers or freshness.needs_peers(table.id, current_needed):
-        messages += freshness.watch(get.candidates, state.versions)
+        messages += freshness.watch(get.candidates)
         freshness.prefer_current(get.candidates, table.id, now_ms)
     return messages
 

@@ -27,7 +27,6 @@ from dynamo.messages.events import Send
 from dynamo.messages.kv import GET_RESPONSE, GetResponse, failed
 from dynamo.model.load import READ, Wait
 from dynamo.model.types import Instant, ItemKey, NodeId
-from dynamo.protocol import V_GROUPED_GETS
 from dynamo.records.codec import decode_record, encode_context, live_payloads
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.hidden_values import build_shown_context
@@ -74,8 +73,7 @@ class GroupedGets(Component):
         """Return whether the request and the cluster's state allow the fast path."""
         state = self._state
         return (
-            state.protocol >= V_GROUPED_GETS
-            and not request.blocking_repair
+            not request.blocking_repair
             and state.check_deadline_and_epoch(request.deadline_ms, request.epoch) is None
             and state.check_table(request.table, request.r) is None
             and state.rings.has_plain_quorums(state.tables[request.table])
@@ -105,7 +103,7 @@ class GroupedGets(Component):
             decisions.append(self._single(batch, index, request))
         for group in groups.values():
             if current_needed and state.freshness.needs_peers(table.id, current_needed):
-                decisions += state.freshness.watch(group.pending, state.versions)
+                decisions += state.freshness.watch(group.pending)
             if group.items:
                 decisions += self._ask(group, now.monotonic_ms)
         return decisions

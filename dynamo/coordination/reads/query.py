@@ -67,7 +67,6 @@ from dynamo.model.outliers import compute_slow_ms
 from dynamo.model.ranges import KeyRange, cut_to_partition_key
 from dynamo.model.types import Instant, ItemKey, NodeId, Stamp
 from dynamo.ports import NO_HINT
-from dynamo.protocol import PROTOCOL_MIN, V_PARTIAL_READS, V_REGISTER_QUERIES
 from dynamo.util.timers import TimerWheel
 
 PAGE_BYTES_MAX = 1 << 20
@@ -149,7 +148,7 @@ class QueryCoordinator(Component):
         if state.rings.count_current_needed(table, r) and not table.is_strong:
             query.partial_r = r
             decisions += state.freshness.refresh(now_ms)
-            decisions += state.freshness.watch(sorted(state.peers.up), state.versions)
+            decisions += state.freshness.watch(sorted(state.peers.up))
             state.freshness.prefer_current(query.candidates, table.id, now_ms)
         self._schedule_hedge(id, query.candidates[: query.read.quorum.needed], now_ms)
         if not (state.peers.remote or _reaches_end_of_partition(query)):  # A scan is always slow.
@@ -282,7 +281,7 @@ class QueryCoordinator(Component):
             return self._fail(id, quorum_error_code(query.read.causes), now_ms)
         requests: list[Decision] = [self._ask(id, query, now_ms) for _ in tuple(query.candidates)]
         for node in sloppy.fallbacks:
-            if node == state.me or self._can_read_hints(node):
+            if node == state.me or node in state.peers.up:
                 self._record_request(query, node, now_ms)
                 requests.append(Send(node, HintQuery(HINT_QUERY, id, *query.key_range)))
         return requests + self._await_fallbacks(id, query, sloppy, now_ms)
@@ -297,11 +296,6 @@ class QueryCoordinator(Component):
         self._schedule_hedge(id, query.read.pending, now_ms)  # a fallback node may fall silent
         return []
 
-    def _can_read_hints(self, node: NodeId) -> bool:
-        state = self._state
-        protocol = state.versions.links.get(node, PROTOCOL_MIN)
-        return node in state.peers.up and protocol >= V_PARTIAL_READS
-
     def _record_request(self, query: _PendingQuery, node: NodeId, now_ms: float) -> None:
         query.read.ask(node)
         if node != self._state.me:
@@ -312,16 +306,9 @@ class QueryCoordinator(Component):
         self._record_request(query, node, now_ms)
         known = digest_of(*query.answers[0][1]) if query.answers else b""
         fields = (id, *query.key_range, query.replica_limit, known)
-        if self._state.tables[table_of_key(request.after)].is_strong and self._can_vote(node):
+        if self._state.tables[table_of_key(request.after)].is_strong:
             return Send(node, RegisterQuery(REGISTER_QUERY, *fields, self._state.rings.epoch))
         return Send(node, ReplicaQuery(REPLICA_QUERY, *fields))
-
-    def _can_vote(self, node: NodeId) -> bool:
-        """Return whether the node understands RegisterQuery; older ones list keys with NO_VOTE."""
-        state = self._state
-        return (
-            node == state.me or state.versions.links.get(node, PROTOCOL_MIN) >= V_REGISTER_QUERIES
-        )
 
     def _receive_range(self, source: NodeId, message: ReplicaRange, now: Instant) -> list[Decision]:
         query = self._open.get(message.id)

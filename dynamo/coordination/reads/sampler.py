@@ -47,8 +47,6 @@ class _Sample(NamedTuple):
     taken: Instant
     behind: set[NodeId]
     """The owners that were catching up when they answered."""
-    ignores_notices: bool
-    """Whether the reader accepts the answers of such owners, as earlier releases do."""
     answers: dict[NodeId, bytes | None]
 
 
@@ -71,7 +69,7 @@ class StalenessSampler(Exchanges):
         owners = state.owners(partition, table)
         if len(owners) == 1:
             return
-        sample = _Sample(key, table, read.weight, now, set(), read.ignores_notices, {})
+        sample = _Sample(key, table, read.weight, now, set(), {})
         if state.me in owners and partition in self._ready:
             try:
                 sample.answers[state.me] = state.store.get(key)
@@ -110,7 +108,7 @@ class StalenessSampler(Exchanges):
                 sample.behind.add(state.me)
             peers = [node for node in owners if node in state.peers.up]
             if sample.behind or not sample.answers:
-                yield from freshness.watch(peers, state.versions)
+                yield from freshness.watch(peers)
             get = ReplicaGet(
                 REPLICA_GET, state.shared_ids.next(), sample.key, compute_digest(local)
             )
@@ -120,22 +118,21 @@ class StalenessSampler(Exchanges):
             return
         age_ms, at_r1_ms, is_verified = 0, 0, len(answers) + table.w > table.n
         if answers.count(answers[0]) < len(answers):
-            avoided = set() if sample.ignores_notices else sample.behind
             try:
-                age_ms = at_r1_ms = self._measure_age_ms(sample, table.r, avoided)
+                age_ms = at_r1_ms = self._measure_age_ms(sample, table.r)
                 if table.r > 1:
-                    at_r1_ms = self._measure_age_ms(sample, 1, sample.behind)
+                    at_r1_ms = self._measure_age_ms(sample, 1)
             except CorruptData:
                 is_verified = False
         counts = count_sample(sample.weight, age_ms, at_r1_ms, is_verified=is_verified)
         self._state.load.count_staleness(table.id, counts, self.now_ms)
 
-    def _measure_age_ms(self, sample: _Sample, r: int, avoided: AbstractSet[NodeId]) -> int:
+    def _measure_age_ms(self, sample: _Sample, r: int) -> int:
         """Return the age of the oldest write that a read at this R misses, or 0."""
         state, table, wall_ms = self._state, sample.table, sample.taken.wall_ms
         rule, result = table.conflict_rule, state.nothing(sample.key)
         records = {at: decode_record(data) for at, data in sample.answers.items() if data}
-        for node in _choose_readers([*sample.answers], state.rings, table, r, avoided):
+        for node in _choose_readers([*sample.answers], state.rings, table, r, sample.behind):
             result = merge(result, records.get(node, result), rule, state.window)
         shown = live_payloads(result, rule, wall_ms)
         ages_ms = sorted(

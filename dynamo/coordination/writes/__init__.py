@@ -16,7 +16,6 @@ The other modules add to that:
     record_cache                             recent records in decoded form
     documents, counters                      the rules for changing a CRDT document
     excerpts, increments                     the same changes with less decoding
-    lease                                    a limit on documents while 0.6.0 may be running
     touch                                    extends a TTL without rewriting the value
     outcomes                                 finds out whether an unanswered write was applied
 """

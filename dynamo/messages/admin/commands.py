@@ -74,7 +74,7 @@ class ListedNode(NamedTuple):
 
 
 class SetMembers(_Command, frozen=True):
-    """Make these nodes the members. Protocol 16."""
+    """Make these nodes the members."""
 
     action = "members"
     nodes: tuple[ListedNode, ...]
@@ -92,10 +92,10 @@ class ForceChange(_Command, frozen=True):
     action = "force"
     lost: tuple[NodeId, ...]
     incomplete: tuple[NodeId, ...] | None = None
-    """The other members that lack data, if the sender knows them. Protocol 16."""
+    """The other members that lack data, if the sender knows them."""
     down: tuple[NodeId, ...] | None = None
     """With `incomplete`, those that the sender could not reach when it made its dry run. The node
-    plans with them instead of its own view, so it does what the dry run said. Protocol 17."""
+    plans with them instead of its own view, so it does what the dry run said."""
 
 
 class InitRegion(_Command, frozen=True):
@@ -143,7 +143,7 @@ class DropTable(_Command, frozen=True):
 class MarkRestored(_Command, frozen=True):
     action = "mark restored"
     is_one_instant: bool = False
-    """Whether all copies are from one instant. Protocol 16."""
+    """Whether all copies are from one instant."""
 
 
 class BeginClusterRestore(_Command, frozen=True):

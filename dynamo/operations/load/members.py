@@ -7,13 +7,10 @@ import msgspec
 
 from dynamo.errors import Unavailable
 from dynamo.messages.diagnostics import CONFIGURE_LOG, LOAD_REQUEST, LOAD_RESPONSE
-from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
 from dynamo.model.load import MemberLoad
-from dynamo.protocol import V_LOAD_REPORTS
-from dynamo.toolkit.health.reports import Ask, NodeStatus
+from dynamo.toolkit.health.reports import Ask
 
 POLL_S = 0.2
-TOO_OLD = "its release is older than 0.4.0; upgrade it"
 
 
 async def fetch_load(
@@ -23,8 +20,6 @@ async def fetch_load(
     loop, fields = asyncio.get_running_loop(), (seconds, table, region)
     until_s = loop.time() + (wait_s or 0.0)
     try:
-        if not await _is_supported(ask):
-            return TOO_OLD
         first = latest = _decode(
             await ask(LOAD_REQUEST, LOAD_RESPONSE, *fields, wait_s is not None)
         )
@@ -41,16 +36,9 @@ async def fetch_load(
 async def configure_log(ask: Ask, level: str, slow_ms: int) -> MemberLoad | str:
     """Return a report with only the settings. Raises AccessDenied."""
     try:
-        if not await _is_supported(ask):
-            return TOO_OLD
         return _decode(await ask(CONFIGURE_LOG, LOAD_RESPONSE, level, slow_ms))
     except Unavailable as error:
         return error.failure.message
-
-
-async def _is_supported(ask: Ask) -> bool:
-    status = msgspec.convert((await ask(STATUS_REQUEST, STATUS_RESPONSE)).status, NodeStatus)
-    return status.protocol.supported >= V_LOAD_REPORTS
 
 
 def _decode(response: Any) -> MemberLoad:

@@ -32,7 +32,7 @@ def list_moves(
 
 
 async def fetch_disks(members: Mapping[NodeId, Ask]) -> dict[NodeId, Disk]:
-    """Omits a member that does not respond, has no disk, or runs a release before 0.5.0."""
+    """Omits a member that does not respond or has no disk."""
     requests = [ask(STATUS_REQUEST, STATUS_RESPONSE) for ask in members.values()]
     responses = await asyncio.gather(*(_attempt(each, RESPONSE_TIMEOUT_S) for each in requests))
     return {

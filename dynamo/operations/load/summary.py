@@ -81,7 +81,7 @@ class Staleness(Struct, frozen=True):
     by_age_at_r1: tuple[StaleShare, ...]
     """What the same gets would have returned at R=1."""
     write_samples: int = 0
-    """The writes that were followed to every reachable owner. Nodes before 0.6.0 follow none."""
+    """The writes that were followed to every reachable owner."""
     after_write: tuple[StaleShare, ...] = ()
     """Of the reads that start so long after a write's acknowledgement, those that can miss it.
     This is an upper bound, for a reader that asks the slowest owners."""

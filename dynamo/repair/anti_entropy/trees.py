@@ -414,18 +414,6 @@ class MerkleTrees:
             self.lost(partition)
         return found
 
-    def list_items(
-        self, name: TreeName, leaves: Collection[int], after: ItemKey, upto: ItemKey
-    ) -> tuple[list[tuple[ItemKey, int]], ItemKey]:
-        """Return the keys and hashes under `leaves` with after < key <= end, and `end`.
-
-        `end` is `upto`, or an earlier key if the row limit was reached.
-        """
-        first, until = partition_bounds(name[0])
-        upto = min(upto, until)
-        rows, last = self.scan_leaves(name, leaves, max(after, first), ItemKey(upto + b"\x00"))
-        return [(key, self.hash_item(key, record)) for key, record in rows], last or upto
-
     def locate(self, name: TreeName, leaves: bytes, sums: Sequence[bytes]) -> list[ItemKey] | None:
         """Return, in order, the keys in which a peer's tree differs; None if it takes a scan."""
         tree = self.tree(name)
@@ -435,13 +423,6 @@ class MerkleTrees:
         keys = sorted([ItemKey(key) for key in found])
         is_valid = all(len(key) >= ITEM_KEY_BYTES_MIN and self.covers(name, key) for key in keys)
         return keys if is_valid else None
-
-    def list_recent_items(
-        self, name: TreeName, leaves: Collection[int]
-    ) -> list[tuple[ItemKey, int]]:
-        """Return the keys and hashes of the newest writes under `leaves`, in key order."""
-        rows = self.read_recent_rows(name, leaves)
-        return [(key, self.hash_item(key, record)) for key, record in rows]
 
     def read_recent_rows(
         self, name: TreeName, leaves: Collection[int]

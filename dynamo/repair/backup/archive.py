@@ -46,7 +46,6 @@ from dynamo.model.keys import find_item, table_of_key
 from dynamo.model.system_tables import is_transactional
 from dynamo.model.types import Actor, Instant, ItemKey, TableId
 from dynamo.ports import ARCHIVES, BARRIER, RecordStore
-from dynamo.protocol import V_CONTINUOUS_BACKUP, V_SAVED_POSITIONS
 from dynamo.repair.backup.offers import LogOffers
 from dynamo.repair.backup.reports import TableReports, TrialReports
 
@@ -86,13 +85,13 @@ class ArchiveService(Component):
         stream: str,
         bytes_max: int,
         epoch: Callable[[], int],
-        protocol: Callable[[], int],
         policy: Callable[[], bytes],
         may_log_deleted_values: Callable[[], bool],
     ) -> None:
         """`stream` names the log, and must change whenever group numbers may be reused."""
         self._store, self._actor, self._stream, self._bytes_max = store, actor, stream, bytes_max
-        self._epoch, self._protocol, self._policy = epoch, protocol, policy
+        self._epoch = epoch
+        self._policy = policy
         self._archives: dict[str, _Archive] = {}
         self._holds: dict[str, float] = {}
         """When each archive's hold expires."""
@@ -180,10 +179,6 @@ class ArchiveService(Component):
 
     def _follow(self, source: Source, request: FollowLog, now: Instant) -> Sequence[Decision]:
         name, now_ms = request.archive, now.monotonic_ms
-        if self._protocol() < V_CONTINUOUS_BACKUP:
-            # Retryable: a node with a new disk may not have learned the active version yet.
-            problem = "continuous backup needs protocol 11; run `dynamo upgrade finalize`"
-            return [Send(source, failed(request.id, Failure(Code.NOT_SERVING, problem)))]
         if self.may_log_deleted_values():
             return [self._describe(source, request.id, "")]
         if name not in self._archives:
@@ -220,12 +215,8 @@ class ArchiveService(Component):
             self._retain()
         if request.step == HOLD:
             self._holds[name] = now_ms + HOLD_MS
-        if request.step in (HOLD, MARK) and self._protocol() >= V_SAVED_POSITIONS:
+        if request.step in (HOLD, MARK):
             return self._offer(source, request, archive)
-        if request.step == HOLD:
-            respond = OnDurable(lambda _: [self._describe(source, request.id, request.archiver)])
-            self._store.put_meta(BARRIER, b"", respond)
-            return []
         response = self._describe(source, request.id, request.archiver, name in self._holds)
         if request.step == RESUME:
             self._holds.pop(name, None)

@@ -1,4 +1,4 @@
-"""Reads every copy of expired items before they are deleted (protocol 14).
+"""Reads every copy of expired items before they are deleted.
 
 A document's change extends entries that its coordinator may never have had, so it need not carry
 their payloads. Its only copies may be hints, or records on former or future owners. The same holds
@@ -145,7 +145,7 @@ class DocumentCheck(Component):
         refused, size = [], 0
         for at, key in enumerate(request.keys):
             data, refusal = self._read_local(key)
-            if refusal or request.absent or request.epoch != self._state.rings.epoch:
+            if refusal or request.epoch != self._state.rings.epoch:
                 refused.append(at)
             found.append(data[:DIGEST_BYTES] if data and at < request.brief else data)
             if (size := size + len(found[-1] or b"")) > BYTES_AT_ONCE_TARGET:

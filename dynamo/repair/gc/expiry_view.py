@@ -28,10 +28,6 @@ class ExpiryView(Protocol):
     metrics: Metrics
 
     @property
-    def protocol(self) -> int:
-        """The protocol version that the cluster uses."""
-
-    @property
     def tables(self) -> Mapping[TableId, TableConfig]:
         """The tables of this epoch."""
 

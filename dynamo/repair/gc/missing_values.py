@@ -62,14 +62,14 @@ def report_collected(
     found = {
         (key, data[:DIGEST_BYTES]): newest_stamp(record)
         for key, data in (merged if seen else ())
-        if trees.held(key) is None and (record := decode_collected(seen, data)) is not None
+        if trees.held(key) is None and (record := _decode_collected(seen, data)) is not None
     }
     if not found:
         return None
     return TombstonesCollected(TOMBSTONES_COLLECTED, *name, {}, max(found.values()), (*found,))
 
 
-def decode_collected(seen: SeenVector, data: bytes) -> Record | None:
+def _decode_collected(seen: SeenVector, data: bytes) -> Record | None:
     """Return the record if an owner that has this vector and lacks it has collected it."""
     try:
         record = decode_record(data)

@@ -24,7 +24,6 @@ from dynamo.messages.anti_entropy import (
     StableVectorResponse,
 )
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import V_LOCAL_PASSES
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, merge_vectors
 from dynamo.repair.gc.tombstones import TombstoneGc
@@ -91,7 +90,7 @@ class TombstoneGcWithPasses(TombstoneGc):
 
     def _needs_pass(self, peer: NodeId, name: TreeName) -> bool:
         is_busy = self._mismatches.get((peer, name), 0) >= MISMATCHES_BEFORE_PASS
-        return bool(self._ring.regions) or (is_busy and self._versions.active >= V_LOCAL_PASSES)
+        return bool(self._ring.regions) or is_busy
 
     def _send_vectors(self, names: AbstractSet[TreeName], up: set[NodeId]) -> list[Decision]:
         """Send nothing for a tree with an unreachable owner, which may be away for weeks."""

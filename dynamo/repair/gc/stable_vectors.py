@@ -45,7 +45,6 @@ from dynamo.records.record import (
     operation_state,
     restrict_record,
 )
-from dynamo.records.restamping import newest_stamp
 from dynamo.repair.anti_entropy.trees import TreeName
 
 SeenVector: TypeAlias = Mapping[Actor, int]
@@ -152,10 +151,6 @@ class StableVectors:
             if state is not None and floor > state.floor:
                 state.floor = floor
                 self._persist((partition, n), state)
-
-    def record_removal(self, name: TreeName, tombstone: Record) -> None:
-        """Raise the floor over the operations of a tombstone that is about to be removed."""
-        self.learn([(*name, newest_stamp(tombstone))])
 
     def begins_at(self, stamp: int) -> None:
         """Raise all floors to the stamp at which a restore began, and reset the vectors.

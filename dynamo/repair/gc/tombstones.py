@@ -40,7 +40,6 @@ from dynamo.messages.events import Broadcast, Send
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import MEMORY_FULL
-from dynamo.protocol import V_GC_NOTICES, ProtocolVersions
 from dynamo.records.codec import DIGEST_BYTES, decode_record, ends_with_payload
 from dynamo.records.record import Record
 from dynamo.records.restamping import newest_stamp
@@ -73,21 +72,17 @@ class TombstoneGc(Component, DueJob):
         may_collect: Callable[[], bool],
         next_id: Callable[[], int],
         safety_check: GcSafetyCheck,
-        may_compare: Callable[[], bool],
         ring: Ring,
-        versions: ProtocolVersions,
         is_restoring: Callable[[TableId], bool],
     ) -> None:
         """`may_collect` is true if GC is safe: no ring change or restore is running.
         `next_id` numbers the rounds. No other safety check has its ids, in any epoch or boot.
-        `may_compare` is false while a touch may still arrive: nodes before protocol 13 take a match
-        of the roots as the confirmation of an expiry.
         """
         self._trees, self._in_sync, self._stable, self._writer = known
         self._timing, self._ready = timing, ready
         self._wall_ms, self._metrics, self._is_enabled = wall_ms, metrics, may_collect
-        self._safety_check, self._may_compare = safety_check, may_compare
-        self._ring, self._versions = ring, versions
+        self._safety_check = safety_check
+        self._ring = ring
         self._is_restoring = is_restoring
         self._cleared: dict[TreeName, SeenVector] = {}
         """Trees that passed the safety check before the current round."""
@@ -160,8 +155,7 @@ class TombstoneGc(Component, DueJob):
         if blocked and not co_owners:  # a sole owner exchanges no vectors
             self._add_local_dots(name, self._uncovered[name])
         self._remove(name, floor, [key for key, _ in covered])
-        links = self._versions.links
-        peers = tuple([node for node in co_owners if node in up and links[node] >= V_GC_NOTICES])
+        peers = tuple([node for node in co_owners if node in up])
         notice = TombstonesCollected(TOMBSTONES_COLLECTED, *name, dict(stable), floor, (*covered,))
         return Progress([Broadcast(peers, notice)] if covered and peers else [], blocked=blocked)
 
@@ -284,12 +278,9 @@ class TombstoneGc(Component, DueJob):
         answers: list[StableVectorEntry] = []
         for partition, n, root, taken, durable in request.claims:
             name = PartitionId(partition), n
-            if not self._may_compare() or not self._in_sync.is_shared(source, name):
+            if not self._is_enabled() or not self._in_sync.is_shared(source, name):
                 continue
             equal = root != 0 and self._root(name) == root
-            if not self._is_enabled():
-                answers.append((*name, root if equal else 0, {}, {}))
-                continue
             self._add_local_dots(name, taken)
             local = dict(self._stable.taken(name)), dict(self._stable.durable(name))
             answers.append((*name, root if equal else 0, *local))

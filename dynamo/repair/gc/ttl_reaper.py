@@ -27,7 +27,6 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.table_config import ConflictRule
 from dynamo.model.types import ItemKey, NodeId, OperationId, PartitionId
 from dynamo.ports import COPIED, MEMORY_FULL
-from dynamo.protocol import V_DOCUMENT_EXPIRY
 from dynamo.records.codec import DIGEST_BYTES, decode_record, encode_record
 from dynamo.records.expiry import align_expiries, delete_expired
 from dynamo.records.markers import is_marker
@@ -106,10 +105,10 @@ class TtlReaper(DueJob):
         documents, read = self._documents, None
         if place.table not in self._tables:
             return ()
-        if self._has_documents(place) and self._state.protocol >= V_DOCUMENT_EXPIRY:
+        if self._has_documents(place):
             return (yield from self._expire_documents(place, over_ms, rows))
         co_owners = self._list_co_owners(place)
-        if self._needs_every_holder(place):
+        if documents.list_members(place):  # a hint or a former owner's record can exist
             found, read = yield from documents.read_holders(place, rows)
             if not read or place.table not in self._tables:
                 return ()
@@ -151,15 +150,9 @@ class TtlReaper(DueJob):
     def _has_documents(self, place: Place) -> bool:
         return self._tables[place.table].conflict_rule == "crdt"
 
-    def _needs_every_holder(self, place: Place) -> bool:
-        """Return whether a hint or a former owner's record can exist, and can be read."""
-        return self._state.protocol >= V_DOCUMENT_EXPIRY and bool(
-            self._documents.list_members(place)
-        )
-
     def _list_holders(self, place: Place) -> tuple[NodeId, ...]:
         """Return the peers that may have the only copy of an extension."""
-        if self._has_documents(place) or self._needs_every_holder(place):
+        if self._has_documents(place) or self._documents.list_members(place):
             return self._documents.list_holders(place)
         return self._list_co_owners(place)
 

@@ -9,16 +9,15 @@ snapshots ask the members of one epoch one by one, and would miss a hint that mo
 answers. They find the leaver's in the joint epoch, and the copies in the final one.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
 from dynamo.component import Decision, PacedComponent
 from dynamo.exchanges import Ask, Exchanges, Pause, Steps, Task
 from dynamo.messages.events import Send
-from dynamo.messages.kv import HINT_HANDOVER, HINT_PUT, HintPut
+from dynamo.messages.kv import HINT_HANDOVER, HintPut
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.model.workers import one_per_node
-from dynamo.protocol import V_HINT_HANDOVER
 from dynamo.repair.handoff.delivery import ACK_TIMEOUT_MS, PAUSE_MS, WINDOW_BYTES_MAX, HintDelivery
 from dynamo.repair.handoff.hints import Hint, HintStore
 from dynamo.ring.joint import Rings
@@ -36,7 +35,6 @@ class LeaverHandover(Exchanges, PacedComponent):
         tag: int,
         next_id: Callable[[], int],
         up: AbstractSet[NodeId],
-        link_versions: Mapping[NodeId, int],
     ) -> None:
         """`tag` is that of the ids from `next_id`. `up` is the live set of linked peers."""
         super().__init__()
@@ -44,7 +42,6 @@ class LeaverHandover(Exchanges, PacedComponent):
         self._hints = hints
         self._next_id = next_id
         self._up = up
-        self._link_versions = link_versions
         self._staying = frozenset(rings.members).difference(*rings.outsiders)
         """Hints for a joining node hold nothing up: no change ends while a new owner is down."""
 
@@ -109,8 +106,7 @@ class LeaverHandover(Exchanges, PacedComponent):
             if len(chosen) < needed:
                 return None
             for node in chosen:
-                is_upgraded = self._link_versions.get(node, 0) >= V_HINT_HANDOVER
-                kind = HINT_HANDOVER if is_upgraded else HINT_PUT
-                put = HintPut(kind, self._next_id(), hint.key, hint.record, b"", hint.owner)
+                id = self._next_id()
+                put = HintPut(HINT_HANDOVER, id, hint.key, hint.record, b"", hint.owner)
                 requests.append(Send(node, put))
         return requests

@@ -16,9 +16,8 @@ write load. A record that either node finds corrupt meanwhile leaves its partiti
 
 The work is split into tasks, which run concurrently. Each is a task of `dynamo.exchanges`.
 
-Recent writes are requested by a `ListItems` or `PullItems` with an empty key range, to which an
-older peer responds with no items. A key that the response omits may still exist, so no tombstone is
-dropped on this basis.
+Recent writes are requested by a `PullItems` with an empty key range. A key that the response omits
+may still exist, so no tombstone is dropped on this basis.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -141,7 +140,7 @@ class PassHost(Protocol):
 class Puller:
     """One pass with one peer."""
 
-    is_local, has_sketches, response_timeout_ms = False, True, 10_000.0
+    is_local, response_timeout_ms = False, 10_000.0
     trees_at_once = NODES_AT_ONCE_MAX // FANOUT
     """Trees that one task descends: all their branches fit in one message."""
     nodes_at_once, requests_max = NODES_AT_ONCE_MAX, inf
@@ -379,7 +378,7 @@ class Puller:
             has_few_misses = count_leaves(leaves) <= FEW_LEAVES
             if has_few_misses or (self.is_local and tree.is_dense()):
                 leaves = yield from self._pull_recent(name, leaves)
-            if self.has_sketches and 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
+            if 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
                 leaves = yield from self._pull_located(name, tree, leaves)
         after, until = partition_bounds(name[0])
         while leaves and after < until and self._may_copy(name):
@@ -528,15 +527,12 @@ class Puller:
 
     def _merge(self, name: TreeName, request: Message) -> Steps[PulledItems]:
         """Send a request and merge the records of its response. Raises CorruptData."""
-        page = yield from self._ask_page(name, request)
+        page = yield from self.ask(self.peer, request, PulledItems)
         self._check_losses(name, page.losses)
         for first in range(0, len(page.items), SLICE_ROWS):
             yield from self._rest()
             yield from self._absorb(name, page.items[first : first + SLICE_ROWS])
         return page
-
-    def _ask_page(self, name: TreeName, request: Message) -> Steps[PulledItems]:
-        return self.ask(self.peer, request, PulledItems)
 
     def _absorb(self, name: TreeName, rows: Sequence[tuple[ItemKey, bytes]]) -> Steps[None]:
         """Merge the peer's records into the local ones. This is the step that repairs."""

@@ -11,19 +11,16 @@ declines theirs, which would all find the same differences.
 See design/repair.md#anti-entropy.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Any
 
 from dynamo.component import Handler
 from dynamo.exchanges import Reply
-from dynamo.messages.anti_entropy import ListItemsResponse, NodesDiffer, ReadSketch, TreeSketch
+from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Broadcast, Effect, Send
-from dynamo.messages.passes import PASS_DECLINED, PassDeclined
-from dynamo.model.types import Instant, ItemKey, NodeId
+from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_MIN, V_GC_NOTICES, V_LOCAL_PASSES, V_SKETCHES
-from dynamo.repair.anti_entropy.older_releases import END_SESSION, SessionPuller
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.missing_values import report_collected
 from dynamo.repair.passes.local import LocalPuller
@@ -39,14 +36,12 @@ from dynamo.repair.passes.service import (
 from dynamo.repair.passes.tasks import RunningPass
 
 LONGEST_PAUSE_MS = 1000.0
-"""The longest wait for writes in flight. An older release ends a session after two idle seconds."""
+"""The longest wait for writes in flight."""
 
 
 class RecordPasses(Passes):
-    def __init__(self, *arguments: Any, links: Mapping[NodeId, int], **options: Any) -> None:
-        """`links` has each link's protocol version. The other arguments are those of `Passes`."""
+    def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._links = links
         self._local = {peer: each for peer, each in self._agendas.items() if not each.is_remote}
         self._follow_up_ms: dict[NodeId, float] = {}
         self._responder.local, self._responder.on_all_equal = self._local, self._wait_an_interval
@@ -59,8 +54,6 @@ class RecordPasses(Passes):
             **super().handlers(),
             ReadSketch: lambda peer, ask, _: [Send(peer, self._responder.read_sketch(peer, ask))],
             TreeSketch: self.on_response,
-            ListItemsResponse: self.on_response,
-            NodesDiffer: self._on_nodes_differ,
         }
 
     def request_all(self) -> None:
@@ -86,18 +79,11 @@ class RecordPasses(Passes):
             return due_ms
         return self._refusals_ms if due_ms is None else min(due_ms, self._refusals_ms)
 
-    def tables_changed(self) -> None:
-        """In a session, a peer reports no differences below the root of a tree that it rebuilds."""
-        for peer, running in self._running.items():
-            if isinstance(running.puller, SessionPuller):
-                running.puller.failed.update(self._agendas[peer].names)
-
     def delete_collected(
         self, peer: NodeId, name: TreeName, rows: Iterable[tuple[ItemKey, bytes]]
     ) -> None:
         super().delete_collected(peer, name, rows)
-        is_able = peer in self._local and self._links.get(peer, PROTOCOL_MIN) >= V_GC_NOTICES
-        if is_able and (notice := report_collected(self.state, name, rows)):
+        if peer in self._local and (notice := report_collected(self.state, name, rows)):
             self._forwarded.append(Broadcast((peer,), notice))
 
     def _schedule_local(self, due_ms: float) -> None:
@@ -127,11 +113,7 @@ class RecordPasses(Passes):
     def _build_puller(self, peer: NodeId, now_ms: float, in_flight_ms: float) -> Puller:
         if peer in self.remote:
             return Puller(self, peer, now_ms, in_flight_ms)
-        version = self._links.get(peer, PROTOCOL_MIN)
-        kind = LocalPuller if self.has_regions or version >= V_LOCAL_PASSES else SessionPuller
-        puller = kind(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS))
-        puller.has_sketches = version >= V_SKETCHES
-        return puller
+        return LocalPuller(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS))
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """A local match needs no sync: whatever rests on it is logged after the records."""
@@ -148,10 +130,7 @@ class RecordPasses(Passes):
             running.has_failed = True
         elif puller.is_local and puller.fetched >= BACKLOG_MIN:
             self._backlog = puller
-        effects = super()._run(running, reply, now_ms)
-        if isinstance(puller, SessionPuller) and puller.peer not in self._running:
-            effects.insert(0, Send(puller.peer, END_SESSION))
-        return effects
+        return super()._run(running, reply, now_ms)
 
     def _end(self, running: RunningPass, now_ms: float) -> None:
         super()._end(running, now_ms)
@@ -171,7 +150,3 @@ class RecordPasses(Passes):
 
     def _is_fetching(self, peer: NodeId) -> bool:
         return super()._is_fetching(peer) if peer in self.remote else self._backlog is not None
-
-    def _on_nodes_differ(self, source: NodeId, answer: NodesDiffer, now: Instant) -> list[Effect]:
-        declined = PassDeclined(PASS_DECLINED, answer.id)
-        return self.on_response(source, declined if answer.busy else answer, now)

@@ -7,7 +7,7 @@ load.
 The messages are those of the other passes, wrapped in `RegisterPass`.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Any, Protocol
 
@@ -32,7 +32,6 @@ from dynamo.messages.registry import Message, parse
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_MIN, V_REGISTER_REPAIR
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.passes.pages import ITEM
 from dynamo.repair.passes.puller import (
@@ -87,14 +86,13 @@ class RegisterPasses(Passes):
         next_id: Callable[[], int],
         now: Callable[[], Instant],
         round_trip_ms: Callable[[NodeId], float],
-        link_versions: Mapping[NodeId, int],
         previous: RegisterPasses | None = None,
         *,
         is_unclean_start: bool = False,
     ) -> None:
         """`ready` are the partitions in which this node is a complete owner."""
         super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
-        self.registers, self._link_versions = registers, link_versions
+        self.registers = registers
         waiting = previous._waiting_since_ms if previous else {}
         self._waiting_since_ms: dict[NodeId, float] = {
             peer: waiting[peer] for peer in self._agendas if peer in waiting
@@ -113,11 +111,7 @@ class RegisterPasses(Passes):
             self.uncompared = shared & previous.uncompared if previous else shared
 
     def is_uncompared(self, peer: NodeId, key: ItemKey) -> bool:
-        return (peer, self.state.trees.name_of(key)) in self.uncompared and self.is_comparable(peer)
-
-    def is_comparable(self, peer: NodeId) -> bool:
-        """Return False if a peer's release is known to have no trees of registers."""
-        return self._link_versions.get(peer, V_REGISTER_REPAIR) >= V_REGISTER_REPAIR
+        return (peer, self.state.trees.name_of(key)) in self.uncompared
 
     def list_shared(self, peer: NodeId) -> list[TreeName]:
         """Return the trees with a strong table that a co-owner has too."""
@@ -134,17 +128,15 @@ class RegisterPasses(Passes):
                 agenda.names, agenda.wanted, agenda.regular_ms = names, {}, 0.0
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
-        links = self._link_versions
-        able = {peer for peer in up if links.get(peer, PROTOCOL_MIN) >= V_REGISTER_REPAIR}
         for peer, agenda in self._agendas.items():
-            if peer in able and agenda.linked_ms is None:
+            if peer in up and agenda.linked_ms is None:
                 delay_ms = self._first_delay_ms
                 if agenda.names:
                     waited_ms = now_ms - self._waiting_since_ms.setdefault(peer, now_ms)
                     if waited_ms >= self._node.timing.exchange_interval_ms:
                         delay_ms = min(delay_ms, OVERDUE_DELAY_MS)
                 agenda.due_ms = agenda.regular_ms = now_ms + delay_ms
-        return super().advance(able, now_ms)
+        return super().advance(up, now_ms)
 
     def lost(self, node: NodeId, reason: str, now_ms: float) -> list[Effect]:
         self._waiting_since_ms.pop(node, None)

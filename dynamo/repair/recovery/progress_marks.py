@@ -11,7 +11,7 @@ intact disk does. A boot without a local count is no evidence. An idle node logs
 See design/repair.md#rolled-back-disks.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
@@ -23,7 +23,6 @@ from dynamo.messages.events import Broadcast, Effect
 from dynamo.messages.membership import PROGRESS_MARK, ProgressMark
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN, V_PROGRESS_MARKS
 from dynamo.repair.recovery.boot import Boot
 
 MARK_INTERVAL_MS = 1000.0
@@ -38,10 +37,8 @@ _Stored = TypeVar("_Stored")
 class ProgressMarks(Component):
     """This node's marks and those that it has witnessed. It outlives the kernels."""
 
-    def __init__(
-        self, store: RecordStore, link_versions: Mapping[NodeId, int], interval_ms: float
-    ) -> None:
-        self._store, self._link_versions = store, link_versions
+    def __init__(self, store: RecordStore, interval_ms: float) -> None:
+        self._store = store
         self._interval_ms, self._due_ms = min(interval_ms, MARK_INTERVAL_MS), 0.0
         self._boot = self._durable_count = self._position = 0
         self._counts: dict[int, int] = {}
@@ -85,7 +82,7 @@ class ProgressMarks(Component):
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         for peer in self._witnesses:
-            if peer in up and self._link_versions.get(peer, PROTOCOL_MIN) >= V_PROGRESS_MARKS:
+            if peer in up:
                 self._sent.setdefault(peer, 0)
         if now_ms >= self._due_ms and self.deadline() is not None:
             self._due_ms = now_ms + self._interval_ms

@@ -16,7 +16,7 @@ no complete source for a copy or a backup.
 See design/repair.md#rolled-back-disks.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Any
@@ -30,7 +30,6 @@ from dynamo.messages.membership import DISK_LOST, DISK_REVERTED, DiskLost, DiskR
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import count_nodes, node_of
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN, V_REVERTED_DISKS
 
 REVERTED = "reverted disk"
 """Metadata name of the incarnation, its image's intact partitions and the merged ones."""
@@ -53,7 +52,6 @@ class RevertedDisks(Component):
         me: NodeId,
         incarnation: str,
         store: RecordStore,
-        link_versions: Mapping[NodeId, int],
         has_recovered: Callable[[], bool],
         is_owner: Callable[[], bool],
     ) -> None:
@@ -61,7 +59,7 @@ class RevertedDisks(Component):
         `is_owner` returns False while it joins."""
         self._is_owner = is_owner
         self._me, self._incarnation, self._store = me, incarnation, store
-        self._link_versions, self._has_recovered = link_versions, has_recovered
+        self._has_recovered = has_recovered
         self.members: set[NodeId] = set()
         """The reverted ones among this node and its linked peers."""
         self._lost: dict[NodeId, bool] = {}
@@ -150,12 +148,7 @@ class RevertedDisks(Component):
             self._store.put_meta(REVERTED, b"")
             peers, self._informed = self._informed, set()
         else:
-            versions = self._link_versions
-            peers = {
-                at
-                for at in up - self._informed
-                if versions.get(at, PROTOCOL_MIN) >= V_REVERTED_DISKS
-            }
+            peers = up - self._informed
             self._informed |= peers
         report = (
             DiskReverted(DISK_REVERTED, self.is_reverted)

@@ -43,7 +43,7 @@ Vectors = dict[TableId, tuple[dict[Actor, int], int]]
 def attach_vectors(
     page: ReplicaPage, vectors: StableVectors, partition: PartitionId, tables: Iterable[TableId]
 ) -> ReplicaPage:
-    """Add the vectors of `tables` to a page that omits none of their records. Protocol 13."""
+    """Add the vectors of `tables` to a page that omits none of their records."""
     row: _Row = [
         (ids, dict(vectors.durable(name)), floor)
         for name, ids in vectors.group_collected(partition, tables).items()

@@ -83,7 +83,7 @@ class AuditService(Component):
         """End the window of denials, and exchange heads on new links."""
         self._close_window(now_ms)
         effects: list[Effect] = []
-        for node in self._peers.linked():
+        for node in self._peers.links:
             if node not in self._greeted:
                 self._greeted.add(node)
                 message = AuditHeads(AUDIT_HEADS, self._own_heads(), self._load_remembered(node))

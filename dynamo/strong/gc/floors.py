@@ -30,7 +30,7 @@ FLOORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b""))
 """The key under which a partition copy carries them. No item has an empty partition key."""
 VERIFIED_FLOORS = "verified register floors"
 VERIFIED_FLOORS_ROW = register_key(item_key(PartitionId(0), TableId(0), b"", b"verified"))
-"""The same two for the verified floors. Protocol 13."""
+"""The same two for the verified floors."""
 
 
 class Floor(NamedTuple):

@@ -49,7 +49,6 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import is_register_key
 from dynamo.model.load import Caller
 from dynamo.model.types import Instant, ItemKey, NodeId
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.codec import decode_record
 from dynamo.records.record import is_stripped, supersedes
 from dynamo.repair.recovery.boot import Boot, boot, read_disk_state
@@ -83,7 +82,7 @@ def stub_runtime(core: NodeCore) -> None:
     reports.describe_load = lambda *_: {}
     core.on_epoch = core.on_adopted = core.policies.on_change = lambda: None
     core.audit.on_entry, load.on_slow = lambda *_: None, lambda _: None
-    load.find_caller, load.find_version = lambda *_: Caller(), lambda _: PROTOCOL_MAX
+    load.find_caller = lambda *_: Caller()
     core.reconfiguration.draw_id_gap = lambda: 0
 
 

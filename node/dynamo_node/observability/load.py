@@ -65,7 +65,6 @@ class LoadSource:
         self._started_ms = _read_clock_ms()
         self._meter.read_clock_ms = _read_clock_ms
         self._meter.find_caller = node.find_caller
-        self._meter.find_version = node.find_version
         self._meter.on_slow = self._log_slow
 
     def describe(self, source: Source, request: LoadRequest) -> dict[str, Any]:

@@ -458,10 +458,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "records transferred per anti-entropy step",
-        (
-            "dynamo.repair.passes.responder:LOCAL_PAGE_BYTES_MAX",
-            "dynamo.repair.anti_entropy.older_releases:READ_BYTES_MAX",
-        ),
+        ("dynamo.repair.passes.responder:LOCAL_PAGE_BYTES_MAX",),
         "the rest wait for the next request or response",
         "dynamo_anti_entropy_bytes_total",
         f"{_EXCHANGE_TEST}::test_pages_are_bounded_in_keys_and_bytes",

@@ -14,7 +14,6 @@ from dynamo.errors import Code
 from dynamo.messages.kv import PUT_RESPONSE
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.types import OperationId, TableId
-from dynamo.protocol import PROTOCOL_MIN
 from dynamo.records.codec import decode_document_value
 from dynamo.records.idempotency import KEY_IS_USED, bind_request, keyed_operation
 from dynamo.records.record import RETRIED_MAX, RetryWindow, operation_id, operation_stamp
@@ -188,14 +187,6 @@ def test_a_repeat_without_a_quorum_is_unknown(cluster: DiskCluster, table: Table
     cluster.crash("n2")
     assert write(cluster, "n3", table, operation).unknown
     assert not write(cluster, "n3", table, cluster.operation()).unknown
-
-
-@pytest.mark.parametrize("table", [CART, STRONG])
-def test_keys_are_refused_until_the_upgrade_is_finalized(
-    cluster: DiskCluster, table: TableId
-) -> None:
-    cluster.kernel("n1").state.versions.active = PROTOCOL_MIN
-    assert write(cluster, "n1", table, keyed(cluster)).code == Code.NOT_SERVING
 
 
 def test_a_key_lookup_does_not_wait_forever(cluster: DiskCluster) -> None:

@@ -11,21 +11,15 @@ from clusters.membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.config import builtin
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes
-from dynamo.messages.batch import REPLICA_GETS, CopyGets, ReplicaGets
-from dynamo.messages.downgrade import downgrade_for_client
+from dynamo.messages.batch import CopyGets
 from dynamo.messages.events import Tick
 from dynamo.messages.kv import (
     FAILED,
-    REPLICA_GET,
     REPLICA_PUT,
-    REPLICA_REFUSED,
-    ReplicaGet,
     ReplicaPut,
 )
-from dynamo.messages.registry import parse
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.messages.ttl import TOUCH, Touch
-from dynamo.protocol import PROTOCOL_13
 from dynamo.records.codec import decode_record
 from dynamo.repair.gc.stable_vectors import StableVectors
 from dynamo.repair.handoff.hints import HintStore
@@ -223,7 +217,7 @@ def test_hints_are_found_again_after_the_index_is_lost():
 def test_a_touch_on_the_absent_owner_alone_restores_the_value(rule):
     cluster = Cluster()
     cluster.write(rule, ttl_ms=3000)
-    partition, key = cluster.place(KEY, TABLES[rule])
+    partition, _ = cluster.place(KEY, TABLES[rule])
     for node in cluster.cores:  # as after a GC round, which makes unknown copies look stale
         vectors = cluster.cores[node].kernel.components.repair.stable_vectors
         writer = cluster.cores[N1].kernel.state.identity
@@ -232,10 +226,6 @@ def test_a_touch_on_the_absent_owner_alone_restores_the_value(rule):
     cluster.stop(N3)
     cluster.run(4000)
     assert (cluster.count(VALUE), cluster.fetch(rule).payloads) == (0, ())
-    single = cluster.ask(N1, ReplicaGet(REPLICA_GET, cluster.next_id(), key, None))
-    batch = cluster.ask(N1, ReplicaGets(REPLICA_GETS, cluster.next_id(), 1, (key, key)))
-    assert parse(downgrade_for_client(PROTOCOL_13, single)).kind == REPLICA_REFUSED
-    assert parse(downgrade_for_client(PROTOCOL_13, batch)).refused == (1,)
     cluster.start(N3)
     cluster.run(3000)
     assert (cluster.count(VALUE), len(cluster.fetch(rule).payloads)) == (3, 1)
@@ -384,27 +374,6 @@ def test_stripped_values_do_not_count_towards_an_item_s_limits():
     cluster.run(3000)
     _, key = cluster.place(KEY, TABLES[rule])
     assert [len(decode_record(each.get(key)).values) for each in cluster.stores.values()] == [1] * 3
-
-
-def test_nothing_is_stripped_beside_an_earlier_release():
-    cluster = Cluster(old_release=(N2,))
-    cluster.stop(N3)
-    cluster.write("lww")
-    cluster.run(2000)
-    assert cluster.count(VALUE) == 2
-
-
-def test_documents_expire_beside_a_release_that_cannot_parse_the_check(monkeypatch):
-    cluster, receive = Cluster(old_release=(N2,)), Cluster.receive
-
-    def receive_known(self, envelope):
-        assert not (envelope.to == N2 and isinstance(envelope.message, CopyGets))
-        return receive(self, envelope)
-
-    monkeypatch.setattr(Cluster, "receive", receive_known)
-    cluster.fill(("crdt",))
-    cluster.run(3000)
-    assert cluster.count(VALUE) == 0
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -8,7 +8,6 @@ from clusters.disk_cluster import SESSION, DiskCluster, done, small
 
 from dynamo.coordination.identity import Identity
 from dynamo.crdt.entries import Entry, Kind, encode_changes
-from dynamo.membership import upgrade
 from dynamo.messages.strong import (
     STRONG_GET,
     STRONG_PUT,
@@ -18,7 +17,6 @@ from dynamo.messages.strong import (
     StrongTouch,
 )
 from dynamo.model import cluster_time
-from dynamo.protocol import PROTOCOL_12
 from dynamo.strong.register import ANY_VERSION, NO_VALUE, Verdict
 
 NIGHT_MS, HOLD_MS = 8 * 3_600_000, 20_000
@@ -236,16 +234,6 @@ def test_a_long_run_before_a_reboot_does_not_count_as_downtime() -> None:
     laptop.reboot(120_000)
     laptop.pass_ms(3000)
     assert laptop.count_deleted() == 2
-
-
-def test_a_rollback_during_the_hold_shortens_no_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_12)
-    laptop = Laptop(1)
-    laptop.step(NIGHT_MS)
-    laptop.write(b"k", 5000)
-    monkeypatch.setattr("dynamo.membership.saved_clock.META_NAME", "unknown to 0.4.0")
-    laptop.restart(NIGHT_MS)
-    laptop.check_lifetime(b"k", 5000)
 
 
 @pytest.mark.parametrize("is_step_right", [True, False])

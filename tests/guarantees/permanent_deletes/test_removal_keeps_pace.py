@@ -163,13 +163,6 @@ def test_a_partition_whose_roots_never_match_is_collected(nodes, monkeypatch):
     assert cluster.count_rows() == 0
 
 
-def test_removal_continues_beside_a_node_of_the_first_release():
-    cluster = Cluster(old_release=(N2,))
-    cluster.write("lww", 30)
-    cluster.run(1500)
-    assert cluster.count_rows() == 0
-
-
 def test_a_lost_page_is_replaced_by_a_scan():
     cluster = Cluster(1)
     cluster.write("lww", 1000)

@@ -81,10 +81,9 @@ def test_an_operator_can_give_up_the_unreachable_source() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_release", [False, True])
-def test_a_rebuild_ends_when_every_source_was_read(first_release: bool) -> None:
+def test_a_rebuild_ends_when_every_source_was_read() -> None:
     """The repair on n1 needs n3, and n3's rebuild needs n1: neither may wait for the other."""
-    cluster = MembershipCluster(old_release=(N3,) if first_release else ())
+    cluster = MembershipCluster()
     cluster.put_ok(N1, b"key", b"value")
     (item,) = corrupt(cluster, [b"key"])
     cluster.lose_disk(N3)

@@ -22,7 +22,7 @@ from dynamo.model.cursors import (
     encode_cursor,
 )
 from dynamo.model.workers import name_worker, node_of
-from dynamo.protocol import PROTOCOL_MAX, ProtocolVersions
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.security.peers import Peers
 
 pytestmark = pytest.mark.slow
@@ -160,7 +160,7 @@ def test_a_change_stream_counts_a_node_once_when_its_workers_lose_their_logs(rep
     ],
 )
 def test_a_starting_worker_confirms_its_users_with_another_node_if_any(me, members, sources):
-    peers = Peers(me, lambda: members, ProtocolVersions(PROTOCOL_MAX))
+    peers = Peers(me, lambda: members, links=())
     assert not peers.needs_no_peer()
     assert [member for member in members if member != me and peers.can_confirm(member)] == sources
 

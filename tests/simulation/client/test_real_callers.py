@@ -6,9 +6,13 @@ from scenarios.request_simulation.callers import CLIENT
 from scenarios.request_simulation.history import Item, Kind, Outcome
 from scenarios.request_simulation.scenario import CLUSTER, Plan
 from scenarios.request_simulation.workload import CONCURRENT, PATHS
-from simulator.older_protocols import Releases
+from simulator import older_protocols
+from simulator.older_protocols import KNOWN_KINDS, Releases
 
+from dynamo.messages.gossip import GOSSIP_PUSH
+from dynamo.messages.kv import REPLICA_PUT
 from dynamo.operations.retries import Attempts
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.testing.cluster.store import Violation
 
 ACKNOWLEDGED, NOT_APPLIED, UNKNOWN = Outcome
@@ -44,10 +48,12 @@ def test_a_forgotten_attempt_is_detected(monkeypatch: pytest.MonkeyPatch) -> Non
 
 @pytest.mark.slow
 def test_a_new_message_on_an_older_link_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    setup = Setup(0, Family.REQUESTS, Plan(paths=PATHS[:1], load_ms=0), Releases(11, ("n2",)))
+    setup = Setup(
+        0, Family.REQUESTS, Plan(paths=PATHS[:1], load_ms=0), Releases(PROTOCOL_MAX - 1, ("n2",))
+    )
     assert not run_setup(setup).violation
-    monkeypatch.setattr("dynamo.membership.swim.service.V_CLUSTER_TIME", 11)
-    assert "over protocol 11" in run_setup(setup).violation
+    monkeypatch.setattr(older_protocols, "KNOWN_KINDS", KNOWN_KINDS - {REPLICA_PUT, GOSSIP_PUSH})
+    assert f"over protocol {PROTOCOL_MAX - 1}" in run_setup(setup).violation
 
 
 def build_item(kind: Kind, *outcomes: Outcome) -> Item:

@@ -10,21 +10,15 @@ import pytest
 from simulator.simulated_loop import CLIENT, Simulation
 
 from dynamo.config import TableConfig
-from dynamo.coordination.writes import documents, lease
-from dynamo.coordination.writes.building import crdt as crdt_write
+from dynamo.coordination.writes import documents
 from dynamo.crdt.entries import Entry, Kind, Removal, encode_changes
-from dynamo.errors import Code
-from dynamo.membership import upgrade
 from dynamo.messages.kv import FAILED, GET, PUT, Get, Put
-from dynamo.messages.membership import FINALIZE_UPGRADE
 from dynamo.messages.registry import parse
 from dynamo.messages.ttl import FOREVER_MS, TOUCH, Touch
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import TableId
 from dynamo.model.workers import node_of
-from dynamo.protocol import PROTOCOL_14, PROTOCOL_MAX
 from dynamo.records.record import operation_id
-from dynamo.repair.gc.document_check import DocumentCheck
 from dynamo.testing.cluster.network import DIALER
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
 from dynamo_client.backups.restoring import plain_values
@@ -37,16 +31,11 @@ CARTS = TableConfig("carts", TableId(1), 3, 1, 3, "crdt", ttl="2s")
 WITHOUT_TTL = TableConfig("carts", TableId(1), 3, 1, 3, "crdt")
 QUICK = replace(TIMING, skew_ms_max=100, exchange_interval_ms=300, tombstone_age_ms=500)
 FIVE = ScenarioConfig(nodes=5, spares=0, partitions=16, tables=(CARTS,), timing=QUICK)
-KEY, LEASE_MS, HOUR_MS = b"cart", 3000, 3_600_000
+KEY, OUTAGE_MS, HOUR_MS = b"cart", 3000, 3_600_000
 
 
 class LostEntry(AssertionError):
     pass
-
-
-@pytest.fixture(autouse=True)
-def short_lease(monkeypatch):
-    monkeypatch.setattr(lease, "LEASE_MS", LEASE_MS)
 
 
 class Carts:
@@ -237,43 +226,30 @@ def test_a_permanent_document_is_collected_if_emptied_after_its_markers_expired(
     run(scenario, shape=FIVE._replace(tables=(WITHOUT_TTL,)))
 
 
-async def extend_alone(carts, when, meanwhile=lambda far: None):
-    """The far host extends a document that it never had, and the others outwait the TTL.
-
-    Returns the refusal, if there is one.
-    """
+async def extend_alone(carts, when):
+    """The far host extends a document that it never had, and the others outwait the TTL."""
     far = carts.fallback if "fallback" in when else carts.far
     if when == "late touch":
         await carts.add(far, "pears", ttl_ms=7000)
         await carts.wait(100)
     carts.cut(far)
-    await carts.wait(LEASE_MS + 1500 if "late" in when else 1000)
+    await carts.wait(OUTAGE_MS + 1500 if "late" in when else 1000)
     if when == "late restart":
         carts.machines[far].kill()
         carts.machines[far].start()
         await carts.wait(1000)
-    meanwhile(far)
     await carts.add(carts.near, "apples")
     if when == "late touch":
         response = await carts.ask(far, Touch, TOUCH, HOUR_MS, 1)
     else:
         response = await carts.change(far, build_line("pears"), ttl_ms=HOUR_MS)
-    if response.kind == FAILED:
-        carts.heal()
-        await carts.wait(1000)
-        await carts.add(far, "pears")
-        return response
+    assert response.kind != FAILED, response
     carts.machines[far].kill()
-    await carts.wait(LEASE_MS + 3000)
+    await carts.wait(OUTAGE_MS + 3000)
     carts.heal()
     carts.machines[far].start()
     await carts.wait(2000)
     await carts.expect("apples")
-    return None
-
-
-async def keep_extension(carts, when):
-    assert await extend_alone(carts, when) is None
 
 
 LATE = ["late", "late as a fallback", "late restart", "late touch"]
@@ -282,62 +258,7 @@ LATE = ["late", "late as a fallback", "late restart", "late touch"]
 @pytest.mark.rotating
 @pytest.mark.parametrize("when", LATE)
 def test_a_lone_host_stays_writable_and_loses_nothing(when):
-    run(keep_extension, when)
-
-
-@pytest.fixture
-def unfinalized(monkeypatch):
-    monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_14)
-
-
-async def outlast_lease_beside_0_6_0(carts, when, monkeypatch):
-    """After the lease, the other hosts delete new documents without the far one, as 0.6.0 does."""
-
-    def stop_waiting(far):
-        def omit_far(list_all):
-            return lambda *arguments: tuple(node for node in list_all(*arguments) if node != far)
-
-        for name in "list_holders", "list_co_owners":
-            monkeypatch.setattr(DocumentCheck, name, omit_far(getattr(DocumentCheck, name)))
-
-    refusal = await extend_alone(carts, when, stop_waiting)
-    assert (refusal.code, refusal.unknown) == (Code.NOT_SERVING, False)
-    assert "upgrade finalize" in refusal.message
-
-
-@pytest.mark.usefixtures("unfinalized")
-class TestBeforeTheUpgradeIsFinalized:
-    @pytest.mark.rotating
-    @pytest.mark.parametrize("when", LATE)
-    def test_a_lone_host_obeys_the_lease(self, when, monkeypatch):
-        run(outlast_lease_beside_0_6_0, when, monkeypatch)
-
-    def test_ignoring_the_lease_would_lose_an_entry(self, monkeypatch):
-        monkeypatch.setattr(crdt_write, "check_lease", lambda *_: None)
-        with pytest.raises(LostEntry):
-            run(outlast_lease_beside_0_6_0, "late", monkeypatch)
-
-    def test_a_lone_host_is_writable_within_the_lease(self):
-        run(keep_extension, "in time")
-
-    def test_the_survivor_of_two_hosts_stays_writable(self):
-        async def scenario(simulation, db):
-            simulation.cluster.machines["n2"].kill()
-            await simulation.passing(2 * LEASE_MS)
-            await db.table("carts").set(KEY).add("apples")
-            assert await db.table("carts").set(KEY).get() == {"apples"}
-
-        pair = TableConfig("carts", TableId(1), 2, 1, 1, "crdt", ttl="2s")
-        Simulation(0, FIVE._replace(nodes=2, tables=(pair,))).run(scenario)
-
-    def test_finalizing_ends_the_lease(self, monkeypatch):
-        async def scenario(carts):
-            monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_MAX)
-            assert (await carts.db.change_members(FINALIZE_UPGRADE)).verdict == "won"
-            await carts.wait(100)
-            await keep_extension(carts, "late restart")
-
-        run(scenario)
+    run(extend_alone, when)
 
 
 def test_an_entry_is_lost_without_markers(monkeypatch):

@@ -24,7 +24,6 @@ from dynamo.kernel.catch_up import CatchUpMonitor
 from dynamo.messages.batch import BATCH_GET, BatchGet
 from dynamo.model.load import Caller
 from dynamo.model.stale_reads import StaleCounts, compute_interval
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_13
 from dynamo_client import Database, connect
 
 pytestmark = pytest.mark.slow
@@ -131,11 +130,10 @@ def test_each_kind_of_missed_write_has_its_age(
     build_simulation(replace(CATALOG, conflict_rule=change.split()[0])).run(scenario)
 
 
-@pytest.mark.parametrize(("version", "r"), [(PROTOCOL_13, 2), (PROTOCOL_12, 1)])
-def test_only_an_older_client_is_taken_to_rely_on_a_node_that_catches_up(
-    version: int, r: int, monkeypatch: pytest.MonkeyPatch
+def test_a_client_is_not_taken_to_rely_on_a_node_that_catches_up(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Neither client subscribes to notices: one has no need, and the other cannot."""
+    """At R = 2 the client has no need to subscribe to notices."""
     monkeypatch.setattr(load_meter, "READS_PER_CHECK_MIN", 1)
 
     async def scenario(simulation: Simulation, db: Database) -> None:
@@ -145,19 +143,17 @@ def test_only_an_older_client_is_taken_to_rely_on_a_node_that_catches_up(
         )
         state = simulation.cluster.machines[owners[2].node].process.kernel.state
         state.freshness.find_own = lambda _: frozenset([CATALOG.id])
-        state.load.find_version = lambda _: version
         for peer in owners[:2]:
             simulation.cluster.network.route(peer.node, state.me).wan_ms = 200
         await db.table("catalog").put("k", 1)
         await simulation.passing(120)
         simulation.world.counts_load, owners[2].score = True, 0.0
-        is_stale = (await db.table("catalog").get("k", r=r)).get(0) == 0
+        assert (await db.table("catalog").get("k", r=2)).get(0) == 1
         await simulation.passing(500)
         counts = state.load.staleness[CATALOG.id]
-        assert counts.stale[0] == is_stale == (version == PROTOCOL_12)
+        assert counts.stale[0] == 0
 
     simulation = build_simulation(CATALOG)
-    simulation.get_protocol = lambda _: version
     simulation.run(scenario)
 
 

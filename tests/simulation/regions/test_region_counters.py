@@ -13,7 +13,6 @@ from dynamo.coordination.writes import counters, documents
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.errors import Code
 from dynamo.messages.kv import FAILED, PUT_RESPONSE
-from dynamo.protocol import PROTOCOL_10
 from dynamo.records.codec import decode_record
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import operation_stamp
@@ -33,12 +32,6 @@ def count_entries(simulation: ShippingSimulation) -> int:
 
 def name_operation(simulation: ShippingSimulation, key: bytes) -> bytes:
     return keyed_operation(operation_stamp(simulation.new_operation()), key)
-
-
-async def wait_for_upgrade(simulation: ShippingSimulation) -> None:
-    """A new cluster accepts idempotency keys once its members have agreed on the protocol."""
-    states = [simulation.get_kernel(node).state for node in simulation.cluster.machines]
-    await simulation.until(lambda: all(state.protocol >= PROTOCOL_10 for state in states))
 
 
 async def read_total(simulation: ShippingSimulation, eu: Database) -> int:
@@ -128,7 +121,6 @@ def test_a_long_outage_refuses_only_keyed_increments(monkeypatch: pytest.MonkeyP
                 node, DOCUMENT, b"k", ADD, name_operation(simulation, key)
             )
 
-        await wait_for_upgrade(simulation)
         heal = simulation.regions.isolate("us")
         for node in ("eu1", "us1"):  # a client fails over and repeats its increments
             for key in (b"a", b"b", b"c", b"d"):
@@ -151,7 +143,6 @@ def test_a_long_outage_refuses_only_keyed_increments(monkeypatch: pytest.MonkeyP
 @pytest.mark.usefixtures("few_pending")
 def test_keyed_increments_continue_while_one_remote_owner_is_down() -> None:
     async def scenario(simulation: ShippingSimulation, eu: Database) -> None:
-        await wait_for_upgrade(simulation)
         simulation.cluster.machines["us3"].kill()
         for number in range(12):
             await simulation.put(

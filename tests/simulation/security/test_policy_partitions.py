@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.messages.security import POLICY_EXPORT, PolicyExport
-from dynamo.protocol import PROTOCOL_15
 from dynamo.security.commands import describe_policy
 from dynamo.security.policy import EMPTY_POLICY, Policy, Removal, User
 from dynamo.security.removals import merge_policies, plan_removals
@@ -122,13 +121,6 @@ def test_tombstones_are_collected_once_all_members_agree(cluster: GuardedCluster
     heal(cluster)
     cluster.run("create role", "unrelated")
     assert not any(core.policies.policy.find(Removal) for core in cluster.cores.values())
-
-
-def test_tombstones_wait_for_protocol_16(cluster: GuardedCluster) -> None:
-    cluster.run(*GRANT)
-    cluster.cores[N1].reconfiguration.upgrades.versions.active = PROTOCOL_15
-    cluster.run(*REVOKE)
-    assert not cluster.cores[N1].policies.policy.find(Removal)
 
 
 def test_a_backup_has_neither_the_grant_nor_a_tombstone(cluster: GuardedCluster) -> None:

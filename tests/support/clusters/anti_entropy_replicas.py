@@ -16,11 +16,10 @@ from samples.records import item, record
 
 from dynamo.config import PRESETS, TableConfig
 from dynamo.messages.events import Broadcast, Disconnect, Send, Source
-from dynamo.messages.kv import ReplicaPage, ReplicaPut
+from dynamo.messages.kv import ReplicaPut
 from dynamo.messages.registry import Message, parse
 from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
 from dynamo.repair.passes.records import RecordPasses
@@ -74,23 +73,14 @@ class Owner:
         )
         self.replica = replica
         ids = count(first)
-        self.link_versions = {member.node: PROTOCOL_MAX for member in ring.members}
         node = SimpleNamespace(me=name, ring=ring, epoch=1, timing=TIMING, metrics=self.metrics)
         self.passes = RecordPasses(
-            node,
-            state,
-            self.ready,
-            replica.repair,
-            ids.__next__,
-            now,
-            lambda _: 0,
-            links=self.link_versions,
+            node, state, self.ready, replica.repair, ids.__next__, now, lambda _: 0
         )
         self.passes.is_backlog_arriving = lambda: False
         self.trees.swept = lambda partition: None
         self.exchange = AntiEntropy(state, self.passes)
         self.handlers = self.exchange.handlers() | self.passes.handlers()
-        self.handlers[ReplicaPage] = self.passes.on_response
         self.up: set[NodeId] = set()
         self.passes.job = CountedJob()
         self.slices_per_tick, self.build_pause_ms, self.build_ms = 8, 0.0, 0.0
@@ -144,12 +134,11 @@ class AntiEntropyReplicas:
         """Return all records of a node."""
         return dict(self[name].engine.scan(ItemKey(b""), ItemKey(b"\xff" * 9), 1 << 30))
 
-    def link(self, protocol: int = PROTOCOL_MAX) -> None:
+    def link(self) -> None:
         for one in self.owners:
             for other in self.owners:
                 if one != other:
                     self.owners[one].up.add(other)
-                    self.owners[one].link_versions[other] = protocol
 
     def cut(self, one: str, other: str) -> None:
         """Close a link and drop its messages in transit."""

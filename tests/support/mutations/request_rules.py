@@ -71,7 +71,11 @@ EDITS: dict[str, tuple[Any, str, str]] = {
     ),
     "edits ignore receipts": (decide_edit, "latest.answers(operation)", "False"),
     "touches ignore their stamp": (_has_newer, "scope.stamp > 0", "False"),
-    "touches leave no receipt": (RequestTracker._parse_touch, "< V_TOUCH_IDS", "> 0"),
+    "touches leave no receipt": (
+        RequestTracker._parse_touch,
+        "= touch.operation,",
+        "= NO_OPERATION,",
+    ),
     "failed rows are ignored": (NodeStore._write_rows, "raise result", "pass"),
 }
 """(function, text in its source, replacement)"""

@@ -90,13 +90,8 @@ SAMPLES: list[Any] = [
     m.ReplicaRefused(m.REPLICA_REFUSED, 18, "rebuilding"),
     m.ReplicaPage(m.REPLICA_PARTIAL_PAGE, 19, (), True, True),
     m.ReplicaPage(m.REPLICA_PAGE, 19, ((KEY, b"record"),), True, False, FLOORS),  # type: ignore[arg-type]
-    x.CompareNodes(x.COMPARE_NODES, 20, ((65535, 3, 1056, (1 << 64) - 1),), FLOORS),  # type: ignore[arg-type]
-    x.NodesDiffer(x.NODES_DIFFER, 20, False, ((1, 3, 0, bytes(256)), (1, 3, 40, b"")), FLOORS),  # type: ignore[arg-type]
     x.ReadSketch(x.READ_SKETCH, 21, 7, 3),
     x.TreeSketch(x.TREE_SKETCH, 21, bytes(8192), (KEY,) * 16),
-    x.ListItems(x.LIST_ITEMS, 21, 7, 3, b"\x00\x01", b"", b"\x00\x08"),  # type: ignore[arg-type]
-    x.ListItemsResponse(x.LIST_ITEMS_RESPONSE, 21, ((KEY, 5),), KEY, {"n1/a": 5}),  # type: ignore[arg-type]
-    x.ReadItems(x.READ_ITEMS, 22, (KEY, KEY)),  # type: ignore[arg-type]
     x.AntiEntropyRequest(x.ANTI_ENTROPY_REQUEST, 23),
     b.BatchPut(b.BATCH_PUT, 1, 9, 1, 1, ((b"k", b"", None, b"v", b"o", False, 0),), 0),  # type: ignore[arg-type]
     b.BatchGet(b.BATCH_GET, 1, 9, 1, 1, ((b"k", b""),), 0),  # type: ignore[arg-type]
@@ -104,8 +99,6 @@ SAMPLES: list[Any] = [
     b.BatchResponse(b.BATCH_RESPONSE, 1, ((m.PUT_RESPONSE, 1, b"c", 5, 0),)),
     b.ReplicaGets(b.REPLICA_GETS, 1, 1, (KEY, KEY)),  # type: ignore[arg-type]
     b.CopyGets(b.COPY_GETS, 1, 1, (KEY, KEY), 2, ("n3",), 5),  # type: ignore[arg-type]
-    b.OutageReport(b.OUTAGE_REPORT, ("n3",), 5),  # type: ignore[arg-type]
-    b.DocumentsExpired(b.DOCUMENTS_EXPIRED, ("n3",), ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPutsStored(b.REPLICA_PUTS_STORED, 1, True, (0,), (1,)),
     b.ReplicaRecords(b.REPLICA_RECORDS, 1, (None, b"record"), (0,)),

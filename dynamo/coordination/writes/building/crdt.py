@@ -30,13 +30,11 @@ from dynamo.coordination.writes.documents import (
     may_count_twice,
 )
 from dynamo.coordination.writes.excerpts import Excerpt, take_excerpt
-from dynamo.coordination.writes.lease import check_lease
 from dynamo.crdt.changes import adds_entry, is_counter_change
 from dynamo.crdt.entries import Change, decode_changes
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.model.causal_history import Dot
 from dynamo.model.types import OperationId
-from dynamo.protocol import V_DOCUMENT_EXPIRY
 from dynamo.records.codec import decode_context, encode_record
 from dynamo.records.expiry import find_last_expiry_ms
 from dynamo.records.patch import make_patch
@@ -79,7 +77,6 @@ def decode_valid_changes(payload: bytes | None) -> tuple[Change, ...]:
 def build_document(write: Write, changes: tuple[Change, ...]) -> BuiltRecord:
     """Return the record after the changes or a delete. Raises what `build_record` reports."""
     record, seen, excerpt = _load_document(write, changes)
-    _check_lease(write, record)
     if write.request.retried:
         write, record = repeats.recall_attempts(write, record)
     operations = derive_operation_ids(write.request.operation, changes)
@@ -128,16 +125,6 @@ def _load_document(
     seen = decode_context(write.key, request.context)
     check_context(write, excerpt.record, seen)
     return excerpt.record, seen, excerpt
-
-
-def _check_lease(write: Write, record: Record) -> None:
-    """Refuse to change an expiring document if nodes of 0.6.0 may have deleted it (`lease`)."""
-    request = write.request
-    uses_ttl = bool(write.table.ttl_ms or request.ttl_ms or record.expiries)
-    if uses_ttl and request.payload is not None:
-        failure = check_lease(write.state, request.w or write.table.w, write.wall_ms)
-        if failure is not None:
-            raise WriteRefused(failure)
 
 
 def _build_repeat(
@@ -217,8 +204,6 @@ def _may_follow_reaped_attempt(write: Write, expiry: DocumentExpiry) -> bool:
 
 def _writes_marker(write: Write, record: Record) -> bool:
     """Return whether the change records the document's lifetime (dynamo.records.markers)."""
-    if write.state.protocol < V_DOCUMENT_EXPIRY:
-        return False
     if write.table.ttl_ms or write.request.ttl_ms:
         return True
     # A removal without any TTL leaves the markers, or the next entry would inherit the default.

@@ -16,7 +16,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.events import Broadcast
 from dynamo.messages.registry import SPECS
 from dynamo.model.workers import index_of, node_of
-from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.network import DIALER, Connection, Messages
 from dynamo.testing.cluster.node import Process
@@ -76,7 +76,7 @@ REQUIRED = (
     *(f"{entry}, increments: {each}" for entry in (CLIENT, API) for each in Outcome),
     *(f"{entry}, writes: {each}" for entry in (CLIENT, API, STORE, SERVED) for each in Outcome),
     *(f"real client's messages: {name}" for name in CLIENT_MESSAGES),
-    *(f"messages on older links: protocol {each}" for each in range(PROTOCOL_MIN, PROTOCOL_MAX)),
+    f"messages on older links: protocol {PROTOCOL_MAX - 1}",
     *(COLD_READS, COALESCED, AT_WORKERS, *CHANGES, *WHILE_CHANGING),
 )
 

@@ -13,7 +13,7 @@ from simulator.older_protocols import Releases
 from simulator.tiny_limits import TinyLimits, apply_tiny_limits, draw_tiny_limits
 
 from dynamo.kernel import cold_reads
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.testing.cluster.store import Violation
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.faults.disk import DiskFaults
@@ -151,16 +151,14 @@ def draw_setup(seed: int, regions: bool = False) -> Setup:
         return Setup(seed, family, Plan(draw_split_plan(seed).cluster))
     if family is Family.AVAILABILITY:
         return Setup(seed, family, Plan(availability.draw_plan(seed).cluster))
-    # Model clients do not negotiate, and use the features of protocol 12.
-    oldest = PROTOCOL_MIN if family is Family.REQUESTS else PROTOCOL_12
-    protocol = rng.randrange(oldest, PROTOCOL_MAX) if rng.random() < OLDER_SHARE else PROTOCOL_MAX
+    protocol = PROTOCOL_MAX - 1 if rng.random() < OLDER_SHARE else PROTOCOL_MAX
     if family is Family.REQUESTS:
-        plan = draw_plan(seed, protocol)
+        plan = draw_plan(seed)
     else:
         plan = Plan(_draw_model_config(seed, family, rng))
     cluster = plan.cluster._replace(cold_disks=rng.random() < COLD_SHARE)
     # A wrong clock tolerates only network faults, and `DeadNodes` replaces single machines.
-    allows_workers = protocol >= PROTOCOL_11 and not cluster.wrong_clock
+    allows_workers = not cluster.wrong_clock
     if rng.random() < WORKERS_SHARE and allows_workers and cluster.nodes <= NODES_WITH_WORKERS:
         kinds = (*cluster.kinds, "workers", "workers")
         cluster = cluster._replace(workers=2, spares=1, deaths=0, kinds=kinds)

@@ -17,7 +17,6 @@ from simulator.simulated_loop import AS_OVER_TCP, ClientProcess, Simulation, fai
 from dynamo.config import Limits, NodeLimits, TableConfig
 from dynamo.model.types import TableId
 from dynamo.operations.scheduler import ASYNCIO, AsyncioScheduler
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_15, PROTOCOL_16, PROTOCOL_MAX
 from dynamo.testing.checkers.convergence import replicas_agree
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.faults.schema import SchemaChanges
@@ -65,18 +64,15 @@ class Plan(NamedTuple):
     """Further tasks, which each touch and then retire items of every kind."""
 
 
-def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
+def draw_plan(seed: int) -> Plan:
     """Draw a few kinds of table, so that each has enough requests in every fault."""
     rng = Random(f"{seed} requests")
-    kinds = [kind for kind in Kind if kind is not Kind.TRANSACTIONAL or protocol >= PROTOCOL_10]
-    kinds = rng.sample([*kinds, Kind.STRONG], rng.choice((1, 2, 3)))
+    kinds = rng.sample([*Kind, Kind.STRONG], rng.choice((1, 2, 3)))
     paths = [path for path in PATHS if path.kind in kinds]
     share = rng.choice((0.0, 0.5, 1.0))
     faults = [*rng.sample(DISRUPTIONS, 3), *(it for it in AS_OVER_TCP if rng.random() < share)]
     faults += rng.choice(((), ("join", "leave", "weight")))
-    if protocol < PROTOCOL_11:
-        paths = [path for path in paths if path.entry != SERVED]
-    elif Kind.STRONG in kinds:
+    if Kind.STRONG in kinds:
         faults += ["resize"] * rng.choice((0, 2))
     cluster = CLUSTER._replace(
         nodes=rng.choice((3, 3, 4, 5)),
@@ -89,9 +85,8 @@ def draw_plan(seed: int, protocol: int = PROTOCOL_MAX) -> Plan:
         timing=replace(TIMING, repair_delay_ms=rng.choice((20, 200))),
     )
     incrementers = rng.choice((0, 6)) * (Kind.STRONG in kinds)
-    # On older nodes an expire may be a touch, whose late attempt can extend a later value.
-    editors = rng.choice((0, 4)) * (Kind.STRONG in kinds and protocol >= PROTOCOL_15)
-    touchers = rng.choice((0, 4, 4)) * (protocol >= PROTOCOL_16)
+    editors = rng.choice((0, 4)) * (Kind.STRONG in kinds)
+    touchers = rng.choice((0, 4, 4))
     return Plan(
         cluster, tuple(paths), incrementers=incrementers, editors=editors, touchers=touchers
     )

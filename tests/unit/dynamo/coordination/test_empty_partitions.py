@@ -88,12 +88,7 @@ def test_rebuilding_replica_does_not_count_as_empty() -> None:
         assert scan(cluster, node, CART)[0] == set(KEYS[:6])
 
 
-def test_nodes_of_the_first_release_are_not_asked() -> None:
-    cluster = MembershipCluster(3, PARTITIONS, old_release=(N2, N3))
-    assert scan(cluster, N1, CART) == (set(), PARTITIONS)
-
-
-def test_client_of_the_first_release_resumes_after_the_skipped_partitions() -> None:
+def test_a_client_resumes_after_the_skipped_partitions() -> None:
     """It keeps its span's end, gets an empty page, and goes to the partition after its start."""
     cluster = MembershipCluster(3, PARTITIONS)
     cluster.put_ok(N1, KEYS[0], b"value")

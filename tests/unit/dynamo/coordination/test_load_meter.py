@@ -19,10 +19,8 @@ from dynamo.messages.kv import (
     PUT,
     REPEATED,
     REPLICA_GET,
-    STATUS_REQUEST,
     Get,
     Put,
-    StatusResponse,
 )
 from dynamo.messages.query import QUERY, Query
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
@@ -30,9 +28,7 @@ from dynamo.model.keys import item_key
 from dynamo.model.load import WRITE, Caller, KeyCount, MemberLoad, TableContents, TableTraffic, Wait
 from dynamo.model.ranges import build_query_range
 from dynamo.model.types import NodeId, PartitionId, TableId
-from dynamo.operations.load import members
 from dynamo.operations.load.summary import LoadReport, summarize_load
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import WALL_MS, InMemoryCluster
 
@@ -53,7 +49,7 @@ def put(table: int, key: bytes, value: bytes) -> tuple[Any, ...]:
 
 def build_meter() -> LoadMeter:
     meter = LoadMeter("n1")
-    meter.find_caller, meter.find_version = lambda *_: Caller(), lambda _: PROTOCOL_MAX
+    meter.find_caller = lambda *_: Caller()
     meter.on_slow = meter.on_read = lambda _: None
     return meter
 
@@ -125,15 +121,6 @@ def test_a_partial_count_is_extrapolated() -> None:
         member = MemberLoad(10.0, {"cart": TableTraffic()}, contents)
         cart = summarize_load({"n1": member}, ["cart"], 64).tables["cart"]
         assert (cart.items, cart.counted_share) == (items, partitions / 64)
-
-
-async def test_an_older_member_is_sent_nothing_new() -> None:
-    async def ask(kind: int, wanted: int) -> StatusResponse:
-        assert kind == STATUS_REQUEST
-        return StatusResponse(wanted, 1, {"protocol": {"active": 11, "supported": 11}})
-
-    assert await members.fetch_load(ask, 10) == members.TOO_OLD
-    assert await members.configure_log(ask, "debug", 0) == members.TOO_OLD
 
 
 def test_latency_quantiles() -> None:

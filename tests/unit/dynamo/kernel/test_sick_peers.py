@@ -27,7 +27,6 @@ from dynamo.messages.kv import (
 )
 from dynamo.messages.strong import STRONG_PUT, StrongPut, StrongResponse
 from dynamo.model.types import NodeId, OperationId, TableId
-from dynamo.protocol import PROTOCOL_11
 from dynamo.records.idempotency import keyed_operation
 from dynamo.records.record import operation_id
 from dynamo.testing.cluster.in_memory import CART, Envelope, InMemoryCluster
@@ -144,18 +143,6 @@ def test_a_probe_needs_one_peer() -> None:
         ward.unlink(N2, peer, "cut")
     assert not ward.ask("n2", ward.probe()).is_fit
     assert ward.ask("n1", ward.probe()).is_fit
-
-
-def test_a_peer_of_an_earlier_release_is_not_probed() -> None:
-    ward = Ward()
-    ward.cores[N1].kernel.state.versions.links[N2] = PROTOCOL_11
-    ward.frozen.add(N2)
-    ward.cores[N1].kernel.state.peers.outliers.watch(N2)
-    assert ward.ask("n1", ward.probe()).is_fit
-    ward.run(200)
-    assert not [
-        each for each in ward.held if each.source == N1 and each.message[0] == FITNESS_PROBE
-    ]
 
 
 def test_concurrent_probes_share_one_check(monkeypatch: pytest.MonkeyPatch) -> None:

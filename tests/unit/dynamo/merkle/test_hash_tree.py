@@ -3,7 +3,6 @@
 import pytest
 
 from dynamo.merkle.tree import (
-    CHILDREN_BYTES,
     FANOUT,
     FIRST_LEAF,
     LEAVES,
@@ -15,6 +14,7 @@ from dynamo.merkle.tree import (
     is_leaf,
     leaf_of,
 )
+from dynamo.repair.passes.pages import find_lacking_children, pack_children
 
 
 def test_every_node_but_the_root_has_a_parent() -> None:
@@ -39,20 +39,24 @@ def test_change_affects_only_the_path_to_the_root(leaf: int) -> None:
     assert tree == HashTree()
 
 
+def list_lacking(tree: HashTree, peer: HashTree, node: int) -> list[int]:
+    return find_lacking_children(tree, node, pack_children(peer, node))
+
+
 def test_children_that_differ_are_found() -> None:
     one, other = HashTree(), HashTree()
     one.change(33, 5)
     other.change(1000, 6)
-    assert len(one.children(ROOT)) == CHILDREN_BYTES
-    assert one.differing(ROOT, other.children(ROOT)) == [1 + 33 // 32, 1 + 1000 // 32]
-    assert one.differing(2, other.children(2)) == [FIRST_LEAF + 33]
-    assert one.differing(1, other.children(1)) == []
+    other.change(33, 7)
+    assert list_lacking(one, other, ROOT) == [1 + 33 // 32, 1 + 1000 // 32]
+    assert list_lacking(one, other, 2) == [FIRST_LEAF + 33]
+    assert list_lacking(one, other, 1) == []
 
 
 def test_the_largest_hash_fits() -> None:
     one, other = HashTree(), HashTree()
     one.change(0, (1 << 64) - 1)
-    assert other.differing(ROOT, one.children(ROOT)) == [1]
+    assert list_lacking(other, one, ROOT) == [1]
 
 
 def test_memory_of_256_trees() -> None:

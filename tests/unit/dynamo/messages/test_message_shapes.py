@@ -21,7 +21,7 @@ from dynamo.messages import (
 from dynamo.messages import stream as w
 from dynamo.messages import strong as p
 from dynamo.messages import versions as v
-from dynamo.messages.downgrade import drop_new_fields
+from dynamo.messages.floors import NODES_AT_ONCE_MAX
 from dynamo.messages.registry import SPECS, parse
 
 IDS = [f"{type(sample).__name__}-{number}" for number, sample in enumerate(SAMPLES)]
@@ -37,7 +37,7 @@ def test_a_message_is_parsed_as_itself(sample: Any) -> None:
 @pytest.mark.parametrize("sample", SAMPLES, ids=IDS)
 def test_a_wrong_field_count_is_rejected(sample: Any) -> None:
     raw = tuple(sample)
-    for wrong in (drop_new_fields(raw)[:-1], (*raw, 0), raw[:1], (*raw, None)):
+    for wrong in (raw[: -1 - len(SPECS[raw[0]].absent)], (*raw, 0), raw[:1], (*raw, None)):
         if wrong != tuple(sample):  # A message may have no field but its kind.
             assert_rejected(wrong)
 
@@ -98,18 +98,12 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (m.REPLICA_PAGE, 1, ((b"short", b"r"),), True, True, ()),
         (m.REPLICA_PAGE, 1, ((KEY, None),), True, True, ()),
         (m.REPLICA_PAGE, 1, (KEY,), True, True, ()),
-        (x.COMPARE_NODES, 1, ((1, 3, 0),), ()),
-        (x.COMPARE_NODES, 1, ((1, 3, 1057, 5),), ()),
-        (x.COMPARE_NODES, 1, ((1 << 16, 3, 0, 5),), ()),
-        (x.COMPARE_NODES, 1, ((1, 3, 0, 1 << 64),), ()),
-        (x.COMPARE_NODES, 1, ((1, 3, 0, b""),), ()),
-        (x.COMPARE_NODES, 1, ((1, 3, -1, 5),), ()),
-        (x.COMPARE_NODES, 1, (5,), ()),
-        (x.COMPARE_NODES, 1, ((1, 3, 0, 5),) * (x.NODES_AT_ONCE_MAX + 1), ()),
-        (x.NODES_DIFFER, 1, False, ((1, 3, 0, bytes(255)),), ()),
-        (x.NODES_DIFFER, 1, False, ((1, 3, 0, 5),), ()),
-        (x.NODES_DIFFER, 1, False, ((1, "3", 0, b""),), ()),
-        (x.NODES_DIFFER, 1, False, ((1, 3, 40, b""),) * (x.NODES_AT_ONCE_MAX + 1), ()),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, 0),)),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1 << 16, 3, 0, 5),)),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, 0, b""),)),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, -1, 5),)),
+        (passes.COMPARE_PASS, 1, 1, False, 0, (5,)),
+        (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, 0, 5),) * (NODES_AT_ONCE_MAX + 1)),
         (passes.COMPARE_PASS, 1, 1, False, 0, ((1, 3, 1057, 9),)),
         (passes.PASS_DIFFERS, 1, {}, ((1, 3, 0, b"\x00\x00\x00\x01"),), (), ()),
         (passes.PASS_DIFFERS, 1, {}, (), (), ((1, 3, {"n1/a": -1}),)),
@@ -120,20 +114,13 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (x.TREE_SKETCH, 1, bytes(8192), (KEY,)),
         (x.TREE_SKETCH, 1, bytes(8192), (5,) * 16),
         (x.TREE_SKETCH, 1, bytes(8192), (bytes(5000),) * 16),
-        (x.LIST_ITEMS, 1, -1, 3, b"", b"", b""),
-        (x.LIST_ITEMS, 1, 1, 3, b"\x00", b"", b""),
-        (x.LIST_ITEMS, 1, 1, 3, bytes(2050), b"", b""),
-        (x.LIST_ITEMS_RESPONSE, 1, ((KEY, b"hash"),), b"", {}),
-        (x.LIST_ITEMS_RESPONSE, 1, ((b"short", 5),), b"", {}),
-        (x.LIST_ITEMS_RESPONSE, 1, (KEY,), b"", {}),
-        (x.LIST_ITEMS_RESPONSE, 1, (), b"", {"n1/a": -1}),
-        (x.LIST_ITEMS_RESPONSE, 1, (), b"", {b"n1/a": 1}),
         (m.REPLICA_PAGE, 1, (), True, True, ((1, 3),)),
         (m.REPLICA_PAGE, 1, (), True, True, ((1 << 16, 3, 5),)),
         (m.REPLICA_PAGE, 1, (), True, True, ((1, 3, -1),)),
-        (x.COMPARE_NODES, 1, (), (5,)),
-        (x.COMPARE_NODES, 1, (), ((1, 3, 5),) * (x.NODES_AT_ONCE_MAX + 1)),
-        (x.NODES_DIFFER, 1, False, (), ((1, 3, b""),)),
+        (passes.PASS_DIFFERS, 1, {}, (), (5,), ()),
+        (passes.PASS_DIFFERS, 1, {}, (), ((1, 3, 5),) * (NODES_AT_ONCE_MAX + 1), ()),
+        (passes.FETCH_ITEMS, 1, 1, False, 1, 3, (b"short",)),
+        (passes.FETCH_ITEMS, 1, 1, False, 1, 3, (KEY,) * (x.KEYS_AT_ONCE_MAX + 1)),
         (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 5, {}),)),
         (x.STABLE_VECTOR_REQUEST, 1, ((1, 3, 1 << 64, {}, {}),)),
         (x.STABLE_VECTOR_REQUEST, 1, ((1 << 16, 3, 5, {}, {}),)),
@@ -147,9 +134,6 @@ def test_every_kind_has_a_sample_and_a_parser() -> None:
         (x.GC_SAFETY_RESPONSE, 1, ((1, 3, {"a": -1}),)),
         (x.GC_SAFETY_RESPONSE, 1, ((1, 3),)),
         (x.STABLE_VECTOR_RESPONSE, 1, (5,)),
-        (x.READ_ITEMS, 1, (b"short",)),
-        (x.READ_ITEMS, 1, (5,)),
-        (x.READ_ITEMS, 1, (KEY,) * (x.KEYS_AT_ONCE_MAX + 1)),
         (c.EPOCH_REPORT, -1, "a", ()),
         (c.EPOCH_REPORT, 2, "a", (("why",),)),
         (c.EPOCH_REPORT, 2, "a", (("why", b"odd"),)),

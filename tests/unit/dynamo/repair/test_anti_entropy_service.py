@@ -8,38 +8,39 @@ from dynamo.config import TableConfig
 from dynamo.merkle.tree import ROOT
 from dynamo.messages.anti_entropy import (
     ANTI_ENTROPY_REQUEST,
-    COMPARE_NODES,
     KEYS_AT_ONCE_MAX,
-    LIST_ITEMS,
-    READ_ITEMS,
     AntiEntropyRequest,
-    CompareNodes,
-    ListItems,
-    ListItemsResponse,
-    NodesDiffer,
-    ReadItems,
 )
-from dynamo.messages.events import Send
-from dynamo.messages.kv import ReplicaPage, StatusResponse
-from dynamo.messages.passes import ComparePass, PulledItems
+from dynamo.messages.kv import StatusResponse
+from dynamo.messages.passes import (
+    COMPARE_PASS,
+    FETCH_ITEMS,
+    HASHES,
+    PASS_DIFFERS,
+    PULL_ITEMS,
+    PULLED_ITEMS,
+    UNAVAILABLE,
+    ComparePass,
+    FetchItems,
+    PassDiffers,
+    PulledItems,
+    PullItems,
+)
 from dynamo.model.keys import partition_bounds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import BARRIER, DISK_FULL
-from dynamo.protocol import PROTOCOL_12, PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.records.codec import decode_record
-from dynamo.repair.anti_entropy import older_releases
 from dynamo.repair.passes import responder
 from dynamo.repair.passes.local import LocalPuller
-from dynamo.repair.passes.puller import SLICE_ROWS
+from dynamo.repair.passes.puller import ALL_LEAVES, SLICE_ROWS
 from dynamo.repair.passes.service import FOLLOW_UP_MS, PAUSE_MS, RETRY_MS
 
 KEYS = [b"key-%d" % number for number in range(300)]
-with_each_release = pytest.mark.parametrize("protocol", [PROTOCOL_MIN, PROTOCOL_12, PROTOCOL_MAX])
 
 
-def linked(world: AntiEntropyReplicas, protocol: int = PROTOCOL_MAX) -> AntiEntropyReplicas:
+def linked(world: AntiEntropyReplicas) -> AntiEntropyReplicas:
     world.grow()
-    world.link(protocol)
+    world.link()
     return world
 
 
@@ -67,8 +68,7 @@ def test_equal_owners_exchange_only_roots() -> None:
 
 
 @pytest.mark.parametrize("behind", ["n1", "n2"])
-@with_each_release
-def test_repair_works_in_either_direction(protocol: int, behind: str) -> None:
+def test_repair_works_in_either_direction(behind: str) -> None:
     world = AntiEntropyReplicas()
     ahead = "n2" if behind == "n1" else "n1"
     world.put_everywhere(KEYS)
@@ -76,20 +76,19 @@ def test_repair_works_in_either_direction(protocol: int, behind: str) -> None:
         world.put(ahead, key, 2)
     for key in (b"new-1", b"new-2"):
         world.put(ahead, key)
-    assert_converges(linked(world, protocol))
+    assert_converges(linked(world))
     assert world.held(behind)[world.key(KEYS[0])] == record(2)
     assert sum(owner.metrics.keys_repaired for owner in world.owners.values()) == 22
 
 
-@with_each_release
-def test_divergent_records_are_merged(protocol: int) -> None:
+def test_divergent_records_are_merged() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS[:2])
     world["n1"].trees.put(world.key(KEYS[0]), record(7, b"one", "n1/a"), None)
     world["n2"].trees.put(world.key(KEYS[0]), record(8, b"two", "n2/a"), None)
     world.put("n1", KEYS[2])
     world.put("n2", KEYS[3])
-    assert_converges(linked(world, protocol))
+    assert_converges(linked(world))
     assert len(world.held("n1")) == 4
     joined = world.held("n1")[world.key(KEYS[0])]
     assert b"one" in joined
@@ -162,27 +161,22 @@ def test_a_large_partition_is_not_listed_while_its_differences_shrink() -> None:
     assert not world.sent["PullItems"]
 
 
-@with_each_release
-def test_pages_are_bounded_in_keys_and_bytes(
-    protocol: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pages_are_bounded_in_keys_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(responder, "LOCAL_PAGE_BYTES_MAX", 10_000)
-    monkeypatch.setattr(older_releases, "READ_BYTES_MAX", 10_000)
     world = AntiEntropyReplicas(partitions=16)
     for number in range(400):
         world.put("n1", b"a%d" % number, 1, bytes(990))
         world.put("n2", b"b%d" % number, 1, bytes(990))
-    assert_converges(linked(world, protocol))
+    assert_converges(linked(world))
     assert len(world.held("n1")) == 800
     for _, _, message in world.seen_messages:
-        if isinstance(message, ReplicaPage | PulledItems):
+        if isinstance(message, PulledItems):
             assert sum(len(data) for _, data in message.items) < 11_100
-        if isinstance(message, ReadItems):
+        if isinstance(message, FetchItems):
             assert len(message.keys) <= KEYS_AT_ONCE_MAX
 
 
-@with_each_release
-def test_unaligned_pages_cover_the_partition(protocol: int) -> None:
+def test_unaligned_pages_cover_the_partition() -> None:
     world = AntiEntropyReplicas()
     for number in range(1500):
         key = ItemKey(b"\x00\x05\x00\x00\x00\x01key-%04d\x00\x01" % number)
@@ -190,7 +184,7 @@ def test_unaligned_pages_cover_the_partition(protocol: int) -> None:
             world["n1"].trees.put(key, record(1), None)
         if number % 7 == 0 or number > 1000:
             world["n2"].trees.put(key, record(2), None)
-    assert_converges(linked(world, protocol))
+    assert_converges(linked(world))
     assert len(world.held("n1")) > 1000
 
 
@@ -239,39 +233,24 @@ def test_responder_reports_unbuilt_trees() -> None:
     world.link()
     while world["n1"].trees.unbuilt_count():
         world["n1"].trees.grow()
-    (answer,) = world.ask("n2", CompareNodes(COMPARE_NODES, 1, ((PartitionId(3), 2, ROOT, 0),)))
-    assert answer.message.nodes == ((3, 2, ROOT, b""),)
+    request = ComparePass(COMPARE_PASS, 1, 1, False, HASHES, ((PartitionId(3), 2, ROOT, 0),))
+    (answer,) = world.ask("n2", request, world["n1"].name)
+    assert (answer.message.nodes, answer.message.losses) == ((), {3: UNAVAILABLE})
     assert_converges(world)
 
 
-@with_each_release
-def test_rebuilding_partition_is_skipped(protocol: int) -> None:
+def test_rebuilding_partition_is_skipped() -> None:
     world = AntiEntropyReplicas()
     world.put_everywhere(KEYS)
     partition, _ = world.tree_of(KEYS[0])
     world["n2"].ready.discard(partition)
     world.put("n1", KEYS[0], 2)
-    linked(world, protocol).pass_ms(5000)
+    linked(world).pass_ms(5000)
     assert world.held("n2")[world.key(KEYS[0])] == record(1)
     assert not world.in_sync("n1")
     assert not world.sent["PullItems"]
     world["n2"].ready.add(partition)
     assert_converges(world)
-
-
-def test_an_older_release_gets_only_sessions_and_may_be_busy() -> None:
-    world = AntiEntropyReplicas()
-    world.put("n2", KEYS[0])
-    handlers = world["n2"].handlers
-    world["n2"].handlers = handlers | {
-        CompareNodes: lambda peer, ask, _: [Send(peer, NodesDiffer(47, ask.id, True, ()))]
-    }
-    linked(world, PROTOCOL_12).pass_ms(2 * FOLLOW_UP_MS)
-    assert not world.in_sync("n1")
-    world["n2"].handlers = handlers
-    assert_converges(world)
-    assert not world.sent.keys() & {"ComparePass", "PullItems", "FetchItems"}
-    assert ("n1", "n2", older_releases.END_SESSION) in world.seen_messages
 
 
 def test_a_lost_link_ends_a_comparison_on_both_sides() -> None:
@@ -307,8 +286,8 @@ def test_unexpected_responses_are_dropped() -> None:
     world = AntiEntropyReplicas()
     linked(world)
     peer, stranger = world["n2"].name, NodeId("n9")
-    assert world.ask("n1", NodesDiffer(47, 1, False, ()), peer) == []
-    assert world.ask("n1", ListItemsResponse(48, 1, (), ItemKey(b""), {}), stranger) == []
+    assert world.ask("n1", PassDiffers(PASS_DIFFERS, 1, {}, (), (), ()), peer) == []
+    assert world.ask("n1", PulledItems(PULLED_ITEMS, 1, {}, (), (), ItemKey(b"")), stranger) == []
     assert not world["n1"].passes.waits_for(peer, 1)
 
 
@@ -395,17 +374,18 @@ def test_listing_stays_within_the_partition() -> None:
     world.put_everywhere(KEYS)
     linked(world)
     partition, n = world.tree_of(KEYS[0])
-    everything = b"".join(leaf.to_bytes(2, "big") for leaf in range(1024))
-    request = ListItems(LIST_ITEMS, 1, partition, n, everything, ItemKey(b""), ItemKey(b"\xff" * 9))
+    span = ItemKey(b""), ItemKey(b"\xff" * 9)
+    request = PullItems(PULL_ITEMS, 1, 1, False, partition, n, ALL_LEAVES, *span, b"", False)
     (answer,) = world.ask("n1", request, world["n2"].name)
     first, until = partition_bounds(partition)
     assert answer.message.items
     assert answer.message.upto == until
     assert all(first < key < until for key, _ in answer.message.items)
-    missing = ReadItems(READ_ITEMS, 2, (world.key(b"nothing"), world.key(KEYS[0])))
-    (page,) = world.ask("n1", missing, world["n2"].name)
-    assert [key for key, _ in page.message.items] == [world.key(KEYS[0])]
-    assert page.message.last
+    keys = world.key(KEYS[0]), ItemKey(world.key(KEYS[0]) + b"absent")
+    fetch = FetchItems(FETCH_ITEMS, 2, 1, False, partition, n, keys)
+    (page,) = world.ask("n1", fetch, world["n2"].name)
+    assert [key for key, _ in page.message.items] == [keys[0]]
+    assert page.message.upto == keys[1]
 
 
 def test_full_store_starts_no_pass() -> None:
@@ -470,13 +450,12 @@ def has_merged(world: AntiEntropyReplicas, key: bytes) -> bool:
     return world["n1"].passes.state.in_sync.merged_ms(world["n2"].name, world.tree_of(key)) > 0
 
 
-@with_each_release
-def test_a_tree_that_the_peer_rebuilds_during_a_pass_is_not_confirmed(protocol: int) -> None:
+def test_a_tree_that_the_peer_rebuilds_during_a_pass_is_not_confirmed() -> None:
     world = AntiEntropyReplicas(partitions=1)
     world.put_everywhere(KEYS)
     world.put("n2", KEYS[0], 2)
     world["n2"].build_pause_ms = FOLLOW_UP_MS
-    linked(world, protocol).pass_ms(FOLLOW_UP_MS + 1.5 * TIMING.repair_delay_ms)
+    linked(world).pass_ms(FOLLOW_UP_MS + 1.5 * TIMING.repair_delay_ms)
     tables = tuple(TableConfig(f"t{id}", TableId(id), 2, 1, 1) for id in (1, 2))
     for owner in world.owners.values():
         owner.trees.set_tables(tables)
@@ -488,13 +467,12 @@ def test_a_tree_that_the_peer_rebuilds_during_a_pass_is_not_confirmed(protocol: 
     assert_converges(world)
 
 
-@with_each_release
-def test_an_empty_tree_takes_nothing_from_a_rebuilding_peer(protocol: int) -> None:
+def test_an_empty_tree_takes_nothing_from_a_rebuilding_peer() -> None:
     """The peer's disk may have been reverted to before a delete."""
     world = AntiEntropyReplicas(partitions=1)
     world.put("n2", KEYS[0])
     world["n2"].ready.clear()
-    linked(world, protocol).pass_ms(2 * FOLLOW_UP_MS)
+    linked(world).pass_ms(2 * FOLLOW_UP_MS)
     assert world.held("n1") == {}
     assert not has_merged(world, KEYS[0])
 

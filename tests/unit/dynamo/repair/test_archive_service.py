@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from dynamo.config import TableConfig
-from dynamo.errors import Code
 from dynamo.messages.archive import (
     FOLLOW_LOG,
     HOLD,
@@ -21,7 +20,6 @@ from dynamo.messages.archive import (
     ReadLog,
     ReportTrial,
 )
-from dynamo.messages.downgrade import downgrade_for_client
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant
 from dynamo.repair.backup.archive import (
@@ -39,11 +37,9 @@ ORDERS = TableConfig("tx.orders", 1, conflict_rule="strong")
 
 
 class Node:
-    def __init__(self, store: MemoryEngine | None = None, protocol: int = 11) -> None:
+    def __init__(self, store: MemoryEngine | None = None) -> None:
         self.store, self.now_ms = store or MemoryEngine(), 0.0
-        self.service = ArchiveService(
-            self.store, "n1/a", "log", 1, int, lambda: protocol, bytes, bool
-        )
+        self.service = ArchiveService(self.store, "n1/a", "log", 1, int, bytes, bool)
 
     def send(self, message: Any, client: int = 1) -> Any:
         now = Instant(self.now_ms, 0)
@@ -87,23 +83,15 @@ def test_trial_results_are_bounded_and_become_overdue_also_after_a_restart() -> 
         assert service.status(1001)["trials"]["0"] == {"failure": "", "is_overdue": True}
 
 
-def test_only_recent_leases_are_continued_and_released_archivers_see_none() -> None:
-    node, offers = Node(protocol=14), []
+def test_only_recent_leases_are_continued() -> None:
+    node, offers = Node(), []
     for client in range(LEASES_MAX + 1):
         node.follow(client=client)
         offers.append(node.mark(MARK, client=client))
-    assert {downgrade_for_client(13, each)[4] for each in offers} == {"log"}
-    node = Node(node.store, protocol=14)
+    node = Node(node.store)
     reads = [ReadLog(READ_LOG, 1, each.stream, each.position, each.position, ()) for each in offers]
     assert [node.send(read).reaches for read in reads] == [False] + [True] * LEASES_MAX
     assert not node.send(reads[1]._replace(until_group=offers[2].position)).reaches
-
-
-def test_nothing_is_kept_before_the_upgrade_is_finalized() -> None:
-    node = Node(protocol=10)
-    assert "upgrade finalize" in repr(node.follow())
-    assert node.follow().code == Code.NOT_SERVING, "a node with a new disk soon learns the version"
-    assert not node.service.status(0)
 
 
 @pytest.mark.parametrize("end", ["resume", "timeout", "overflow", "disconnect"])

@@ -112,7 +112,7 @@ def test_an_image_is_no_evidence_after_its_owners_change(
     keeps_ring: bool, keeps_quorums: bool, intact: set[int], merged: set[int]
 ) -> None:
     def load() -> RevertedDisks:
-        return RevertedDisks(N1, "b", store, {}, has_recovered=lambda: False, is_owner=lambda: True)
+        return RevertedDisks(N1, "b", store, has_recovered=lambda: False, is_owner=lambda: True)
 
     store = MemoryEngine()
     store.put_meta(REVERTED, encode_reverted("b", [1], [2]))

@@ -193,13 +193,6 @@ def test_sweeps_are_dated():
     assert all(500 < describe(cluster, N1, table)["swept_age_ms"] <= 1000 for table in TABLES)
 
 
-def test_registers_of_an_older_release_are_reported_as_not_compared():
-    cluster = MembershipCluster(old_release=(N3,))
-    cluster.pass_ms(3000)
-    assert not list_lacking(cluster, N1)
-    assert [describe(cluster, N1, table)["not_compared"] for table in TABLES] == [[], [N3]]
-
-
 def test_a_difference_that_repair_leaves_behind_is_reported(cluster, monkeypatch):
     def list_tables(field):
         return {at for at in TABLES for node in cluster.cores if describe(cluster, node, at)[field]}

@@ -12,7 +12,6 @@ from dynamo.merkle.tree import leaf_of
 from dynamo.messages.anti_entropy import READ_SKETCH, ReadSketch
 from dynamo.messages.kv import REPLICA_PUT, ReplicaPut
 from dynamo.ports import COPIED, DISK_FULL, MEMORY_FULL
-from dynamo.protocol import PROTOCOL_10
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
 from dynamo.repair.passes.service import FOLLOW_UP_MS
 
@@ -87,18 +86,14 @@ def test_only_a_co_owner_gets_a_sketch() -> None:
 
 
 @pytest.mark.parametrize("ahead", ["n1", "n2"])
-@pytest.mark.parametrize("cause", ["older release", "wrong sketch"])
-def test_without_sketches_the_scan_ends_at_the_last_miss(ahead: str, cause: str) -> None:
+def test_with_a_wrong_sketch_the_scan_ends_at_the_last_miss(ahead: str) -> None:
     world = build_world()
-    if cause == "older release":
-        world["n1"].link_versions["n2"] = world["n2"].link_versions["n1"] = PROTOCOL_10
-    else:
-        world["n2"].trees.tree(world.tree_of(KEYS[0])).sketch = KeySketch()
+    world["n2"].trees.tree(world.tree_of(KEYS[0])).sketch = KeySketch()
     world.put(ahead, KEYS[5], 2)
     world.put(ahead, KEYS[2 * ROWS_MAX + 5], 2)
     scanned = [counter.keys for counter in repair(world, is_recent=False)]
     assert scanned == [2 * 3 * ROWS_MAX] * 2, "three of nine pages, in each node's pass"
-    assert bool(world.sent["ReadSketch"]) == (cause == "wrong sketch")
+    assert world.sent["ReadSketch"]
 
 
 @pytest.mark.parametrize(

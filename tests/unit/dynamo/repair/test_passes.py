@@ -84,7 +84,7 @@ class Node:
             me=name, ring=TOPOLOGY.ring, epoch=1, timing=Timing(), metrics=metrics
         )
         self.passes = RecordPasses(
-            self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80, links={}
+            self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80
         )
         self.passes.is_backlog_arriving = lambda: False
         self.handlers = self.passes.handlers()

@@ -10,8 +10,8 @@ from dynamo.repair.recovery.witness_wait import WitnessWait
 FIRST = Boot("a", 1, 0, frozenset(), 5)
 
 
-def start_marking(**options) -> MembershipCluster:
-    cluster = MembershipCluster(**options)
+def start_marking() -> MembershipCluster:
+    cluster = MembershipCluster()
     for core in cluster.cores.values():
         core.guard_against_rollback(FIRST)
     cluster.settle()
@@ -28,7 +28,7 @@ def restart(cluster: MembershipCluster, times: int) -> ProgressMarks:
     boot = FIRST
     for _ in range(times):
         boot = boot._replace(boot_count=boot.boot_count + 1, history=(*boot.history, boot.number))
-        marks = ProgressMarks(cluster.stores[N1], {}, 1000)
+        marks = ProgressMarks(cluster.stores[N1], 1000)
         marks.begin(boot)
     return marks
 
@@ -79,12 +79,6 @@ def test_the_number_of_marks_does_not_grow_with_the_writes() -> None:
         return cluster.cores[N2].marks.get_witnessed(N1)[1]
 
     assert 3 <= count_marks(1) == count_marks(20) <= 4
-
-
-def test_an_older_release_gets_no_marks() -> None:
-    cluster = start_marking(old_release=(N3,))
-    assert write(cluster) is not None
-    assert cluster.cores[N3].marks.get_witnessed(N1) is None
 
 
 @pytest.mark.parametrize("is_accepted", [True, False])

@@ -219,7 +219,7 @@ def test_no_scan_continues_on_a_source_that_may_have_another_disk(elapsed_ms: fl
 def test_images_that_take_minutes_to_read_are_each_read_once() -> None:
     world, merged = World(5, 1, TableConfig("one", TableId(1), 5, 3, 3), kind=ImageMerge), []
     disks = RevertedDisks(
-        ME, "b", MemoryEngine(), {}, has_recovered=lambda: False, is_owner=lambda: True
+        ME, "b", MemoryEngine(), has_recovered=lambda: False, is_owner=lambda: True
     )
     disks.members.update(NAMES)
     disks.mergeable.update(NAMES)

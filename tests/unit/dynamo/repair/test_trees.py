@@ -9,12 +9,14 @@ from samples.records import item, record
 
 from dynamo.config import TableConfig, builtin
 from dynamo.errors import CorruptData
-from dynamo.merkle.tree import LEAVES, ROOT, leaf_of
+from dynamo.merkle.tree import ROOT, leaf_of
 from dynamo.model.keys import partition_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.codec import MARK_AT
 from dynamo.records.fingerprint import fingerprint
 from dynamo.repair.anti_entropy.trees import ROWS_MAX, MerkleStore
+from dynamo.repair.passes.pages import list_rows, pack_leaves
+from dynamo.repair.passes.puller import ALL_LEAVES
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member, Ring
 from dynamo.storage.memory.engine import MemoryEngine
@@ -189,14 +191,14 @@ def test_validate_detects_a_wrong_stored_hash() -> None:
 def test_listing_filters_by_leaf_and_range() -> None:
     trees = build_all(trees_over(filled()))
     name = (PartitionId(3), 3)
-    everything, end = trees.list_items(name, range(LEAVES), ItemKey(b""), ItemKey(b"\xff" * 9))
+    everything, end = list_rows(trees, name, ALL_LEAVES, ItemKey(b""), ItemKey(b"\xff" * 9))
     assert end == b"\x00\x04", "the partition's end"
     assert [key for key, _ in everything] == sorted(key for key, _ in everything)
     assert all(trees.covers(name, key) for key, _ in everything)
     some = {leaf_of(key) for key, _ in everything[:2]}
-    found, _ = trees.list_items(name, some, ItemKey(b""), end)
-    assert found == [(key, hash) for key, hash in everything if leaf_of(key) in some]
-    after, _ = trees.list_items(name, range(LEAVES), everything[0][0], everything[2][0])
+    found, _ = list_rows(trees, name, pack_leaves(some), ItemKey(b""), end)
+    assert found == [(key, data) for key, data in everything if leaf_of(key) in some]
+    after, _ = list_rows(trees, name, ALL_LEAVES, everything[0][0], everything[2][0])
     assert after == everything[1:3], "after one key, up to and with another"
 
 
@@ -206,7 +208,9 @@ def test_listing_scans_a_bounded_number_of_rows() -> None:
     for key in keys:
         engine.put(key, record(1), None)
     trees = build_all(trees_over(engine))
-    found, end = trees.list_items((PartitionId(5), 3), [leaf_of(keys[-1])], ItemKey(b""), keys[-1])
+    found, end = list_rows(
+        trees, (PartitionId(5), 3), pack_leaves([leaf_of(keys[-1])]), ItemKey(b""), keys[-1]
+    )
     assert end == keys[ROWS_MAX - 1]
     assert keys[-1] not in [key for key, _ in found]
 

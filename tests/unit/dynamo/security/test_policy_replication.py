@@ -7,13 +7,8 @@ from dynamo.messages.events import Received
 from dynamo.messages.security import (
     POLICY_COMMAND,
     SIGNING_KEY_REQUEST,
-    AuditHeads,
-    PolicyFetch,
-    PolicyState,
-    PolicyVersion,
     SigningKeyRequest,
 )
-from dynamo.protocol import PROTOCOL_MIN
 from dynamo.security.replication import COMMANDS_MAX, CONFIRM_MS, POLICY
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.testing.cluster.in_memory import CLIENT
@@ -150,17 +145,3 @@ def test_open_commands_are_bounded_and_time_out() -> None:
     cluster.now_ms += CONFIRM_MS
     cluster.fire_timers()
     assert {cluster.answers[id].verdict for id in range(COMMANDS_MAX)} == {"open"}
-
-
-def test_a_node_of_the_previous_release_gets_no_new_message() -> None:
-    cluster = with_alice(2)
-    cluster.unlink(N1, N2, "downgrade")
-    for core in cluster.cores.values():
-        core.reconfiguration.upgrades.versions.active = PROTOCOL_MIN
-    cluster.link(N1, N2, PROTOCOL_MIN)
-    cluster.feed_message(N1, (POLICY_COMMAND, 999, "revoke key", (ALICE.id,)))
-    cluster.persist()
-    sent = {type(envelope.message) for envelope in cluster.wires}
-    assert sent
-    assert sent.isdisjoint({PolicyVersion, PolicyFetch, PolicyState, AuditHeads})
-    assert cluster.answers[999].result == {"unconfirmed": (N2,)}

@@ -75,7 +75,7 @@ def policies(first_key: int) -> st.SearchStrategy[Policy]:
 def test_import_changes_no_existing_user_and_raises_no_saved_one(
     present: Policy, saved: Policy
 ) -> None:
-    added, _ = plan_import(present, saved, ["root"], has_users=True, has_hashes=True)
+    added, _ = plan_import(present, saved, ["root"], has_users=True)
     after = present.changed("new", added, find_leftovers(present, added))
     assert not any(getattr(fact, "user", None) == "root" for fact in added)
     for user in ("ann", "bob"):
@@ -84,7 +84,7 @@ def test_import_changes_no_existing_user_and_raises_no_saved_one(
             assert not any(isinstance(fact, UserLimit) and fact.user == user for fact in added)
         if any(isinstance(fact, User | Key) and fact.user == user for fact in added):
             assert find_grants(after, user) <= find_grants(saved, user)
-    assert plan_import(after, saved, ["root"], has_users=True, has_hashes=True).added == []
+    assert plan_import(after, saved, ["root"], has_users=True).added == []
 
 
 def test_hash_verifies_a_secret_on_every_node_but_is_none() -> None:
@@ -97,12 +97,6 @@ def test_hash_verifies_a_secret_on_every_node_but_is_none() -> None:
     assert {new.read(login(key=KEY), at=node) for node in new.cores} == {None}
     for secret in (hash_secret(KEY.secret), make_key(2).secret):
         assert new.read(login(key=type(KEY)(KEY.id, secret))) is Code.UNAUTHENTICATED
-
-
-def test_hashes_wait_until_no_node_can_be_rolled_back() -> None:
-    saved = build(*APP[:-1], Key("app", KEY.id, hash_secret(KEY.secret), 1))
-    plan = plan_import(EMPTY_POLICY, saved, (), has_users=True, has_hashes=False)
-    assert (set(plan.added), len(plan.skipped)) == (set(APP[:-1]), 1)
 
 
 def test_node_without_authorization_takes_no_user_and_gives_no_secret() -> None:

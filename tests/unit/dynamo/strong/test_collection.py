@@ -124,15 +124,6 @@ def test_mutation_that_asks_only_a_majority_is_detected() -> None:
 
 @pytest.mark.compiled
 @pytest.mark.slow
-def test_nothing_changes_before_the_upgrade_is_finalized() -> None:
-    cluster = deleted(old_release=(N3,))
-    before = [store.scan(*REGISTERS, 10) for store in cluster.stores.values()]
-    cluster.pass_ms(3 * AGE_MS)
-    assert [store.scan(*REGISTERS, 10) for store in cluster.stores.values()] == before
-
-
-@pytest.mark.compiled
-@pytest.mark.slow
 def test_late_accept_does_not_bring_the_value_back() -> None:
     cluster = deleted()
     cluster.seen = [each for each in cluster.seen if b"old" in repr(each.message).encode()]

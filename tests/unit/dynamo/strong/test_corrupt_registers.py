@@ -6,7 +6,13 @@ import pytest
 from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 from clusters.strong_registers import KEYS, damage, item, vote, written
 
-from dynamo.messages.kv import REPLICA_REFUSED, REPLICA_SCAN, ReplicaScan
+from dynamo.messages.kv import (
+    REPLICA_PAGE,
+    REPLICA_PARTIAL_PAGE,
+    REPLICA_REFUSED,
+    REPLICA_SCAN,
+    ReplicaScan,
+)
 from dynamo.messages.strong import (
     ACCEPT_REQUEST,
     ACCEPTED,
@@ -17,7 +23,6 @@ from dynamo.messages.strong import (
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.types import Instant, ItemKey
 from dynamo.ports import CORRUPT
-from dynamo.replica.replica import LEGACY_SCAN_REFUSALS
 from dynamo.strong import service
 from dynamo.strong.promises import FENCE_STEP
 
@@ -77,26 +82,16 @@ def test_ballots_below_the_fence_are_rejected() -> None:
     assert send_accept(cluster, N3, refused.counter).kind == ACCEPTED
 
 
-def test_corrupt_source_declines_legacy_scans() -> None:
+def test_a_corrupt_source_marks_its_pages_as_partial() -> None:
     cluster = written()
     store_key = item(cluster, KEY)
     scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
     replica = cluster.cores[N3].kernel._replica
-    assert replica.scan(N1, scan).message.whole  # type: ignore[union-attr]
+    assert replica.scan(N1, scan).message.kind == REPLICA_PAGE
     for damaged in (store_key, register_key(store_key)):
         cluster.stores[N3].damaged_keys = {damaged: None}
-        assert not replica.scan(N1, scan).message.whole  # type: ignore[union-attr]
+        assert replica.scan(N1, scan).message.kind == REPLICA_PARTIAL_PAGE
         assert replica.damaged.pop() == damaged, "it is to be repaired"
-
-
-def test_legacy_scan_refusals_are_bounded() -> None:
-    cluster = written()
-    store_key = item(cluster, KEY)
-    scan = ReplicaScan(REPLICA_SCAN, 1, partition_of_key(store_key), ItemKey(b""))
-    cluster.stores[N3].damaged_keys = {store_key: None}
-    replica = cluster.cores[N3].kernel._replica
-    complete = [replica.scan(N1, scan).message.whole for _ in range(LEGACY_SCAN_REFUSALS + 1)]  # type: ignore[union-attr]
-    assert complete == [False] * LEGACY_SCAN_REFUSALS + [True]
 
 
 def test_pending_repairs_are_bounded(monkeypatch: Any) -> None:

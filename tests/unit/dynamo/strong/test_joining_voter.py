@@ -30,13 +30,13 @@ pytestmark = pytest.mark.slow
 class Join(MembershipCluster):
     """n5 joins four members and takes over `key` from `former`, once `may_finish` is set."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *old_release: NodeId) -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_delayed: Callable[[Envelope], bool] = lambda _: False
         self.delayed: list[Envelope] = []
         self.may_finish, is_ready = False, RingChange.is_ready
         monkeypatch.setattr(RingChange, "is_ready", lambda *a: self.may_finish and is_ready(*a))
         monkeypatch.setattr(RegisterCatchUp, "copy", lambda *_: False)
-        super().__init__(4, 32, old_release=old_release)
+        super().__init__(4, 32)
         self.add(N5)
         assert self.join(N1, N5).verdict == "won"
         self.pass_ms(200)
@@ -108,12 +108,5 @@ def test_it_abstains_if_its_lost_disk_may_have_had_the_final_epoch(
     cluster.lose_disk(N5)
     cluster.pass_ms(200)
     assert cluster.cores[N5].topology == cluster.joint
-    cluster.stop(cluster.staying[0])
-    assert cluster.ask(cluster.bystander, cluster.build_put()).kind == FAILED
-
-
-def test_it_abstains_among_voters_of_an_earlier_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Join(monkeypatch, N1, NodeId("n2"))
-    assert cluster.ask(cluster.bystander, cluster.build_put()).kind == STRONG_RESPONSE
     cluster.stop(cluster.staying[0])
     assert cluster.ask(cluster.bystander, cluster.build_put()).kind == FAILED

@@ -30,7 +30,6 @@ from dynamo.messages.strong import (
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.load import WRITE, Caller
 from dynamo.ports import BEHIND, CORRUPT, DISK_FULL
-from dynamo.protocol import PROTOCOL_11
 from dynamo.records.record import operation_id
 from dynamo.strong import proposers
 from dynamo.strong.outbox import BATCHED_BYTES_MAX
@@ -127,16 +126,6 @@ def test_each_write_of_a_batch_has_its_own_outcome(ledger: Ledger) -> None:
     assert (applied.verdict, applied.version) == (Verdict.APPLIED, 2)
     assert (conflict.verdict, conflict.version, conflict.payload) == (Verdict.CONFLICT, 1, b"v")
     assert (invalid.code, deleted.verdict) == (Code.KEY_TOO_LARGE, Verdict.APPLIED)
-
-
-def test_nothing_is_batched_until_every_member_has_the_protocol() -> None:
-    ledger = Ledger()
-    for core in ledger.cores.values():
-        core.kernel.state.versions.active = PROTOCOL_11
-    responses = ledger.write_batch([ledger.build_write(key, b"v") for key in FEW])
-    assert [each.version for each in responses] == [1] * len(FEW)
-    singles = ("PrepareRequest", "AcceptorStateResponse", "AcceptRequest", "Accepted")
-    assert ledger.take_traffic() == dict.fromkeys(singles, len(FEW))
 
 
 def test_many_puts_fill_several_batches(ledger: Ledger) -> None:

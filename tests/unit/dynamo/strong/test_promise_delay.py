@@ -80,7 +80,7 @@ def test_prepares_beyond_the_bound_are_answered_at_once(monkeypatch):
     assert cluster.ask("n1", build_put(cluster, b"v", key=b"other")).verdict == Verdict.APPLIED
 
 
-def test_single_prepares_get_no_batch_which_an_older_release_cannot_read(monkeypatch):
+def test_single_prepares_get_no_batch(monkeypatch):
     sizes, answer = [], AcceptorStore.answer_prepares
 
     def record_size(store, source, requests):

@@ -22,7 +22,6 @@ from dynamo.model.keys import item_key
 from dynamo.model.rewinds import NO_REWINDS
 from dynamo.model.types import Instant
 from dynamo.ports import KeyWrites
-from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.strong import promises
 from dynamo.strong.acceptor import NO_BALLOT, Ballot
 from dynamo.strong.acceptor_store import AcceptorStore
@@ -58,11 +57,9 @@ class CrashingStore:
 class Owner:
     """One acceptor, and the (kind, key, counter) of each request that it has granted."""
 
-    def __init__(self, protocol=PROTOCOL_MAX):
+    def __init__(self):
         self.store, self.granted, self.rejected, self._requests = CrashingStore(), [], [], []
-        self._view = SimpleNamespace(
-            rings=RINGS, epoch=1, tables={1: TABLE}, protocol=protocol, rewinds=NO_REWINDS
-        )
+        self._view = SimpleNamespace(rings=RINGS, epoch=1, tables={1: TABLE}, rewinds=NO_REWINDS)
         self.restart()
 
     def restart(self):
@@ -120,8 +117,8 @@ class Owner:
             (self.rejected if is_rejected else self.granted).append(self._requests[response.id])
 
 
-def with_durable_fence(protocol=PROTOCOL_MAX):
-    owner = Owner(protocol)
+def with_durable_fence():
+    owner = Owner()
     owner.send("prepare", b"first", 1)
     assert not owner.granted
     owner.sync()
@@ -142,14 +139,6 @@ def test_lower_ballot_is_rejected(interruption):
     interruption(owner)
     owner.send("accept", b"k", 4)
     assert owner.rejected == [("accept", b"k", 4)]
-
-
-def test_promise_is_logged_while_a_rollback_is_possible():
-    owner = with_durable_fence(PROTOCOL_MIN)
-    owner.send("prepare", b"k", 5)
-    assert len(owner.granted) == 1
-    owner.sync()
-    assert owner.granted[-1] == ("prepare", b"k", 5)
 
 
 def test_change_stream_is_told_the_floor_only_where_it_applies():

@@ -1,7 +1,5 @@
 """Versions, conflicts and deduplication in a register."""
 
-from itertools import product
-
 import pytest
 
 from dynamo.messages.ttl import NOT_REPORTED
@@ -141,13 +139,15 @@ def test_puts_of_one_slot_leave_one_receipt_and_push_out_no_other() -> None:
     assert apply_all(register, put(1))[1][:2] == (Verdict.APPLIED, 1)
 
 
-@pytest.mark.parametrize("formats", [*product([False, True], repeat=3)])
-def test_no_put_is_applied_twice_while_the_protocol_changes(formats: tuple[bool, ...]) -> None:
-    register = EMPTY
-    for number, uses_slots in enumerate(formats, 1):
-        register, _ = decide(register, build_slot_put(number), WINDOW, uses_slots=uses_slots)
-    for number, uses_slots in product((1, 2, 3), (False, True)):
-        after, outcome = decide(register, build_slot_put(number), WINDOW, uses_slots=uses_slots)
+@pytest.mark.parametrize("listed", range(4))
+def test_no_put_is_applied_twice_after_an_upgrade(listed: int) -> None:
+    """A register that was stored below protocol 18 has the puts of a slot in its list of ids."""
+    outcomes = tuple((build_slot_put(number).operation, number) for number in range(1, listed + 1))
+    register = EMPTY._replace(changes=listed, payload=b"x" if listed else None, outcomes=outcomes)
+    for number in range(listed + 1, 4):
+        register, _ = decide(register, build_slot_put(number), WINDOW)
+    for number in 1, 2, 3:
+        after, outcome = decide(register, build_slot_put(number), WINDOW)
         assert after == register
         assert outcome.verdict is Verdict.FORGOTTEN or outcome[:2] == (Verdict.APPLIED, number)
 
@@ -155,7 +155,7 @@ def test_no_put_is_applied_twice_while_the_protocol_changes(formats: tuple[bool,
 def test_puts_from_before_an_upgrade_are_forgotten_in_time() -> None:
     register = EMPTY
     for number in range(1, 13):
-        register, _ = decide(register, put(number), WINDOW, uses_slots=False)
+        register, _ = decide(register, put(number), WINDOW)
     assert (len(register.outcomes), register.receipts) == (12, b"")
     register, _ = apply_all(register, build_slot_put(1 << 40))
     assert len(register.outcomes) == 8

@@ -3,7 +3,7 @@
 from itertools import count, pairwise
 
 import pytest
-from clusters.membership_cluster import N1, N2, N3, MembershipCluster
+from clusters.membership_cluster import N1, N3, MembershipCluster
 from clusters.strong_registers import KEYS, LEDGER, item
 from fakes.fixed_governor import FixedGovernor
 
@@ -93,20 +93,6 @@ def test_a_page_from_before_a_removal_is_not_copied():
     assert copier.is_newer(key, page)
     assert not copier.copy(key, page, removals)
     assert cluster.stores[N3].get(register_key(key)) is None
-
-
-@pytest.mark.compiled
-@pytest.mark.slow
-def test_an_older_release_is_reported_and_compared_after_its_upgrade():
-    cluster = MembershipCluster(old_release=(N3,))
-    miss(cluster, b"new")
-    cluster.pass_ms(2500)
-    assert stored(cluster, N3) == {None}
-    assert cluster.cores[N3].kernel.status()["strong_not_compared"] == [N1, N2]
-    cluster.unlink(N1, N3, "upgraded")
-    cluster.link(N1, N3)
-    cluster.pass_ms(2500)
-    assert stored(cluster, N3) == {b"new"}
 
 
 class LaggingOwner(MembershipCluster):

@@ -85,12 +85,6 @@ def test_a_stale_replica_does_not_end_a_small_page_at_its_first_item() -> None:
     assert first_page(cluster, N3) == [*((job, ()) for job in JOBS[:-1]), HEAD]
 
 
-def test_protocol_9_replicas_are_asked_for_keys_only() -> None:
-    cluster = MembershipCluster(old_release=(N2, N3))
-    write(cluster, JOBS, b"job")
-    assert first_page(cluster, N1, 100) == [(job, ()) for job in JOBS]
-
-
 def test_a_replica_does_not_vote_in_another_epoch() -> None:
     cluster = MembershipCluster()
     core = cluster.cores[N1]

@@ -13,7 +13,7 @@ from mutations.request_rules import expect_detection
 from plugins.compiled_build import patches_core
 
 from dynamo.coordination.peers import Peers
-from dynamo.messages.anti_entropy import COMPARE_NODES, LIST_ITEMS, READ_ITEMS, READ_SKETCH
+from dynamo.messages.anti_entropy import READ_SKETCH
 from dynamo.messages.batch import REPLICA_PUTS
 from dynamo.messages.kv import REFILL_SCAN, REGISTER_SCAN, REPLICA_PUT, REPLICA_SCAN
 from dynamo.messages.passes import COMPARE_PASS, FETCH_ITEMS, PULL_ITEMS
@@ -29,8 +29,7 @@ from dynamo_node import Embedded
 KEYS = [f"k{number}" for number in range(60)]
 WRITES = {REPLICA_PUT, REPLICA_PUTS}
 SCANS = {REPLICA_SCAN, REFILL_SCAN, REGISTER_SCAN}
-ANTI_ENTROPY = {COMPARE_NODES, LIST_ITEMS, READ_ITEMS, READ_SKETCH}
-PASSES = {COMPARE_PASS, PULL_ITEMS, FETCH_ITEMS}
+PASSES = {COMPARE_PASS, PULL_ITEMS, FETCH_ITEMS, READ_SKETCH}
 TABLES = ("cart", "ledger")
 
 Situation = Callable[[Database, str], Awaitable[None]]
@@ -75,7 +74,7 @@ async def fill(db: Database, name: str) -> None:
 async def stale_cluster(name: str) -> AsyncIterator[FakeCluster]:
     """Five nodes, of which n1 missed every write. Nothing is copied, so a change never ends."""
     async with fake_cluster(5, sloppy=False) as cluster:
-        send, lost = cluster.send, SCANS | ANTI_ENTROPY | PASSES
+        send, lost = cluster.send, SCANS | PASSES
         missed = {ACCEPT_BATCH, ACCEPT_REQUEST}
 
         def send_unless_lost(source: Any, to: Any, message: Any) -> None:
