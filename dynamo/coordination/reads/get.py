@@ -27,7 +27,7 @@ from dynamo.coordination.reads.further_reads import await_current, hedge, prefer
 from dynamo.coordination.reads.pending_get import PendingGet
 from dynamo.coordination.reads.quorum_read import QuorumRead
 from dynamo.coordination.reads.shared_records import SHARED_BYTES_MIN, SharedRecords
-from dynamo.coordination.reads.sloppy_read import SloppyRead
+from dynamo.coordination.reads.sloppy_read import ReadVerdict, SloppyRead
 from dynamo.coordination.request_ids import DURABLE_GETS, GETS, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.coordination.writes.non_owner import HintStore
@@ -266,9 +266,10 @@ class GetCoordinator(Component):
         requests = get.ask(self._state.peers, min(missing, len(get.candidates)), now_ms)
         if get.candidates:
             return requests
-        if sloppy.conclude(get.read, now_ms):
+        verdict = sloppy.conclude(get.read, now_ms)
+        if verdict is ReadVerdict.PARTIAL:
             return requests + self._respond(get, now_ms)
-        if not get.read.pending:
+        if verdict is ReadVerdict.FAIL:
             return self._fail(get, quorum_error_code(get.read.causes), now_ms)
         self._hedges.add(now_ms + SUSPECT_AFTER_MS + 1, get.id)  # a fallback node may fall silent
         return requests

@@ -83,6 +83,7 @@ class PendingGet:
 
     def describe_wait(self, now_ms: float, *, has_failed: bool) -> Wait:
         """Name the replicas that took at least half of the time; a hedge may have been quick."""
-        nodes = ([] if has_failed else [self.read.answers[-1][0]]) + self.read.pending
+        last = [] if has_failed else self.read.answers[-1:]
+        nodes = [node for node, _ in last] + self.read.pending
         half_ms = (self.started_ms + now_ms) / 2
         return Wait("read", tuple([at for at in nodes if self.sent_ms.get(at, 0.0) <= half_ms]))

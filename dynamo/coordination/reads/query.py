@@ -36,7 +36,7 @@ from dynamo.coordination.reads.pages import (
     tally_votes,
 )
 from dynamo.coordination.reads.quorum_read import QuorumRead
-from dynamo.coordination.reads.sloppy_read import SloppyRead
+from dynamo.coordination.reads.sloppy_read import ReadVerdict, SloppyRead
 from dynamo.coordination.request_ids import QUERIES, RequestIds
 from dynamo.coordination.state import TIMER_GRAIN_MS, CoordinatorState
 from dynamo.errors import Code, CorruptData, Failure
@@ -289,9 +289,10 @@ class QueryCoordinator(Component):
     def _await_fallbacks(
         self, id: int, query: _PendingQuery, sloppy: SloppyRead, now_ms: float
     ) -> list[Decision]:
-        if sloppy.conclude(query.read, now_ms):
+        verdict = sloppy.conclude(query.read, now_ms)
+        if verdict is ReadVerdict.PARTIAL:
             return self._finish(id, query, now_ms)
-        if not query.read.pending:
+        if verdict is ReadVerdict.FAIL:
             return self._fail(id, quorum_error_code(query.read.causes), now_ms)
         self._schedule_hedge(id, query.read.pending, now_ms)  # a fallback node may fall silent
         return []
@@ -454,7 +455,8 @@ class QueryCoordinator(Component):
         histogram.observe(now_ms - query.started_ms)
         after, until, _ = query.key_range
         if load.time(QUERY_OPERATION, after, query.started_ms, now_ms):
-            key, has_failed = ItemKey(after[:6]), not query.read.reached
+            key = ItemKey(after[:6])
+            has_failed = histogram is self._state.metrics.query_failed
             if after[:6] == until[:6]:  # a query: name its partition key
                 key = cut_to_partition_key(after)
             nodes = query.read.pending or [node for node, _ in query.answers[-1:]]

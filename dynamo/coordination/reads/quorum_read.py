@@ -173,9 +173,10 @@ class QuorumRead:
         return self.quorum.is_met([*earlier, last]) and not self.quorum.is_met(earlier)
 
     def merged(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
-        """Merge the responses so far. Raises CorruptData."""
-        _, first = self.answers[0]
-        for _, data in self.answers:
+        """Merge the responses so far, of which a partial read may have none. Raises CorruptData."""
+        answers = self.answers
+        first = answers[0][1] if answers else None
+        for _, data in answers:
             if data != first:
                 return self._merge_divergent(rule, window)
         return MergedRead(EMPTY_RECORD if first is None else decode_record(first), ())

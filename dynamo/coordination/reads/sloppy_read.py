@@ -12,6 +12,7 @@ can answer for as long as its link is open, however slow it is.
 Gets, queries and touches share this rule. See design/requests.md#partial-reads.
 """
 
+from enum import Enum, auto
 from typing import Final
 
 from dynamo.config import TableConfig
@@ -27,6 +28,16 @@ from dynamo.ring.quorums import OwnerQuorum
 _LOWER_PR: Final = (
     "too few owners answered; with a lower `pr` a read needs fewer, but may then miss writes"
 )
+
+
+class ReadVerdict(Enum):
+    """How a read continues that has asked every reachable node, and has no quorum."""
+
+    WAIT = auto()
+    """A node that was asked may still answer."""
+    PARTIAL = auto()
+    """End with the answers so far. At PR = 0 there may be none, and the item counts as absent."""
+    FAIL = auto()
 
 
 class SloppyRead:
@@ -59,24 +70,13 @@ class SloppyRead:
                 self.fallbacks
             )
 
-    def conclude(self, read: QuorumRead, now_ms: float) -> bool:
-        """If the answers so far must and may suffice, make them the read's quorum and return True.
-
-        Call it only if `is_relaxed`, and once every reachable node has been asked.
-        """
-        if self._awaits_answer(read, now_ms):
-            return False
-        holders = [node for node, _ in read.answers]
-        empty = [node for node, cause in read.causes if cause == NO_HINT and node in self.fallbacks]
-        if len(holders) + len(empty) < self._r or not self._pr_quorum.is_met(holders):
-            return False
-        self._is_early = self._awaits_link(read, now_ms)
-        if self._is_early:
-            return False
-        if not holders:
-            read.answers.append((NodeId(empty[0]), None))
-        read.quorum = OwnerQuorum(len(read.answers))
-        return True
+    def conclude(self, read: QuorumRead, now_ms: float) -> ReadVerdict:
+        """Call it only if `is_relaxed`, and once every reachable node has been asked."""
+        if not self._awaits_answer(read, now_ms) and self._meets_r_and_pr(read):
+            self._is_early = self._awaits_link(read, now_ms)
+            if not self._is_early:
+                return ReadVerdict.PARTIAL
+        return ReadVerdict.WAIT if read.pending else ReadVerdict.FAIL
 
     def is_partial(self, read: QuorumRead) -> bool:
         """Return whether too few owners have answered for a quorum."""
@@ -102,6 +102,11 @@ class SloppyRead:
             return ""
         reachable = {state.me, *state.peers.up}.intersection(self.owners + self.fallbacks)
         return _LOWER_PR if len(reachable) >= self._r else ""
+
+    def _meets_r_and_pr(self, read: QuorumRead) -> bool:
+        holders = [node for node, _ in read.answers]
+        empty = [node for node, cause in read.causes if cause == NO_HINT and node in self.fallbacks]
+        return len(holders) + len(empty) >= self._r and self._pr_quorum.is_met(holders)
 
     def _awaits_answer(self, read: QuorumRead, now_ms: float) -> bool:
         """Return whether an owner, or a fallback node that may have a hint, can still answer."""

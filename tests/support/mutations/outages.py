@@ -1,7 +1,7 @@
 """Bugs of partial reads, with the outage that shows each, and the problem that is reported."""
 
 from dynamo.coordination.reads import get
-from dynamo.coordination.reads.sloppy_read import SloppyRead
+from dynamo.coordination.reads.sloppy_read import ReadVerdict, SloppyRead
 from mutations.mutation import Mutation
 
 _live_payloads = get.live_payloads
@@ -15,9 +15,9 @@ def _awaits_only_prompt_nodes(sloppy, read, now_ms):
 
 def _conclude_and_hide(sloppy, read, now_ms):
     """Let the empty fallback node's answer decide the values, but not the context."""
-    is_concluded = _conclude(sloppy, read, now_ms)
-    _hidden.extend([True] * is_concluded)
-    return is_concluded
+    verdict = _conclude(sloppy, read, now_ms)
+    _hidden.extend([True] * (verdict is ReadVerdict.PARTIAL))
+    return verdict
 
 
 def _list_unless_hidden(*arguments):
@@ -26,7 +26,9 @@ def _list_unless_hidden(*arguments):
 
 MUTATIONS = {
     "empty fallback nodes never count": (
-        Mutation("Reads fail beside R nodes.", ((SloppyRead, "conclude", lambda *_: False),)),
+        Mutation(
+            "Reads fail beside R nodes.", ((SloppyRead, "_meets_r_and_pr", lambda *_: False),)
+        ),
         ("c1", "c1", "dead", "frozen", "c2"),
         "get of cart/read . with .* failed",
     ),
