@@ -22,6 +22,7 @@ may still exist, so no tombstone is dropped on this basis.
 
 from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
+from enum import Enum, auto
 from math import inf
 from typing import Protocol, TypeAlias, TypeVar
 
@@ -92,6 +93,8 @@ SLICE_ROWS = 16
 """Records merged between two checks for the end of the step."""
 SLICE_NODES = 32
 """Tree nodes whose children take a peer about one step to compare."""
+TASKS_MAX = 16
+"""Concurrent tasks of a pass. Raising it speeds up a catch-up, with more bytes in flight."""
 ALL_LEAVES = pack_leaves(range(LEAVES))
 
 Response = TypeVar("Response")
@@ -99,6 +102,14 @@ Rows: TypeAlias = list[tuple[ItemKey, bytes]]
 Node: TypeAlias = tuple[TreeName, int]
 Leaves: TypeAlias = dict[TreeName, list[int]]
 """The numbers of the differing leaves, for each tree that has any."""
+
+
+class _Need(Enum):
+    """What a record of the peer means for this node."""
+
+    KNOWN = auto()
+    WANTED = auto()
+    NO_ROOM = auto()
 
 
 class PassFailed(Exception):
@@ -138,9 +149,12 @@ class PassHost(Protocol):
 
 
 class Puller:
-    """One pass with one peer."""
+    """One pass with a peer in another region. Subclasses adapt it to other peers and trees."""
 
-    is_local, response_timeout_ms = False, 10_000.0
+    response_timeout_ms = 10_000.0
+    pauses_between_levels = True
+    """Whether the writes in flight may arrive before the leaves of a branch are compared."""
+    tasks_max = TASKS_MAX
     trees_at_once = NODES_AT_ONCE_MAX // FANOUT
     """Trees that one task descends: all their branches fit in one message."""
     nodes_at_once, requests_max = NODES_AT_ONCE_MAX, inf
@@ -164,14 +178,7 @@ class Puller:
         self.failed: set[TreeName] = set()
         """Trees that this pass cannot complete."""
         self.unequal: dict[TreeName, bytes] = {}
-        """The leaves that were never found equal, and were therefore pulled."""
-        self.ahead: set[TreeName] = set()
-        """Trees with items under a node that is empty at a local peer."""
-        self.required: set[TreeName] = set()
-        """Trees whose match was requested."""
-        self.unproven: set[TreeName] = set()
-        """Trees that are repaired without proof of the invariant. They do not count as matched."""
-        self._located: set[TreeName] = set()
+        """The trees that differ, each with the leaves that were never found equal, and pulled."""
 
     def survey(self, names: list[TreeName], with_vectors: AbstractSet[TreeName]) -> Steps[None]:
         """Compare the roots, and queue tasks for the trees that differ.
@@ -229,8 +236,6 @@ class Puller:
 
     def _descend(self, names: list[TreeName]) -> Steps[None]:
         """Find the leaves in which these trees differ, and queue a pull of their items."""
-        if self.is_local:
-            names = [name for name in names if self._may_copy(name)]
         names = self._pull_empty_trees(names)
         leaves = yield from self._find_leaves(names)
         leaves = yield from self._recheck_leaves(leaves)
@@ -239,10 +244,11 @@ class Puller:
             self.tasks.append(self._pull_tree(name, pack_leaves(differing)))
 
     def _pull_empty_trees(self, names: list[TreeName]) -> list[TreeName]:
-        """Queue a pull of each tree that needs no descent, and return the other trees."""
+        """Queue a pull of each empty tree, which needs no descent, and return the others."""
         others = []
         for name in names:
-            if self._needs_all_leaves(name):
+            tree = self._trees.tree(name)
+            if tree is not None and not tree.hash(ROOT):
                 self.tasks.append(self._pull_tree(name, ALL_LEAVES))
             else:
                 others.append(name)
@@ -254,7 +260,7 @@ class Puller:
         while _is_above_leaves(nodes):
             unequal = yield from self._compare(nodes, CHILDREN)
             nodes = yield from self._list_lacking(unequal)
-            if _is_above_leaves(nodes) and not self.is_local:
+            if _is_above_leaves(nodes) and self.pauses_between_levels:
                 yield self._in_flight
         return _group_leaves(nodes)
 
@@ -272,11 +278,6 @@ class Puller:
             doubted = [name for name in remaining if len(remaining[name]) < len(leaves[name])]
             leaves = certain | remaining
         return leaves
-
-    def _needs_all_leaves(self, name: TreeName) -> bool:
-        """Return whether to skip the descent, because the local tree is empty."""
-        tree = self._trees.tree(name)
-        return tree is not None and not tree.hash(ROOT)
 
     def _is_doubted(self, name: TreeName, leaves: list[int]) -> bool:
         """Return whether comparing again is cheaper than the scan that it may spare."""
@@ -376,18 +377,24 @@ class Puller:
         has_few_misses = False
         if tree is not None and tree.is_large():
             has_few_misses = count_leaves(leaves) <= FEW_LEAVES
-            if has_few_misses or (self.is_local and tree.is_dense()):
+            if has_few_misses or self._tries_recent_first(tree):
                 leaves = yield from self._pull_recent(name, leaves)
             if 0 < count_leaves(leaves) <= UNKNOWNS_MAX:
-                leaves = yield from self._pull_located(name, tree, leaves)
+                leaves = yield from self._pull_by_sketch(name, tree, leaves)
         after, until = partition_bounds(name[0])
-        while leaves and after < until and self._may_copy(name):
+        while leaves and after < until and not self._fail_if_paused(name):
             fetched = self.fetched
             after = yield from self._pull_page(name, leaves, after, until)
-            # A local peer that is the one behind repairs itself meanwhile.
-            may_be_equal = self.is_local or self.fetched > fetched
-            if has_few_misses and may_be_equal and after < until:
+            if has_few_misses and after < until and self._may_have_converged(fetched):
                 leaves = yield from self._compare_leaves(name, leaves, {})
+
+    def _tries_recent_first(self, tree: HashTree) -> bool:
+        """Return whether to pull the recent writes of a large tree in which many leaves differ."""
+        return False
+
+    def _may_have_converged(self, fetched_before: int) -> bool:
+        """Return whether the last page may have made the rest of the scan needless."""
+        return self.fetched > fetched_before
 
     def _rest(self) -> Steps[None]:
         """Wait for the next step if this one is over. All tasks of all passes share the steps."""
@@ -408,16 +415,22 @@ class Puller:
         merged = yield from self._fetch_page(name, keys)
         return (yield from self._compare_leaves(name, leaves, merged))
 
-    def _pull_located(self, name: TreeName, tree: HashTree, leaves: bytes) -> Steps[bytes]:
+    def _pull_by_sketch(self, name: TreeName, tree: HashTree, leaves: bytes) -> Steps[bytes]:
         """Merge the items that the sketches point to; return the leaves that need a scan."""
-        if self._trees.refusal() == DISK_FULL:
-            return leaves
-        request = ReadSketch(*self._host.build_header(READ_SKETCH, self.peer)[:2], *name)
-        sketch = yield from self.ask(self.peer, request, TreeSketch)
-        located = self._trees.locate(name, sketch.leaves, sketch.sums)
+        located = yield from self._locate(name)
         if located is None:
             return leaves
-        self._located.add(name)
+        return (yield from self._pull_located(name, leaves, located))
+
+    def _locate(self, name: TreeName) -> Steps[list[ItemKey] | None]:
+        """Return the keys in which the trees differ, or None if that takes a scan."""
+        if self._trees.refusal() == DISK_FULL:
+            return None
+        request = ReadSketch(*self._host.build_header(READ_SKETCH, self.peer)[:2], *name)
+        sketch = yield from self.ask(self.peer, request, TreeSketch)
+        return self._trees.locate(name, sketch.leaves, sketch.sums)
+
+    def _pull_located(self, name: TreeName, leaves: bytes, located: list[ItemKey]) -> Steps[bytes]:
         numbers = unpack_leaves(leaves)
         merged: dict[ItemKey, bytes | None] = {}
         while keys := [key for key in located if leaf_of(key) in numbers and key not in merged]:
@@ -490,40 +503,47 @@ class Puller:
     def _fetch(self, name: TreeName, encoded: Iterable[tuple[ItemKey, bytes]]) -> Steps[None]:
         """Fetch the records whose headers the local ones do not supersede."""
         headers = {key: decode_record(header) for key, header in encoded}
-        headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
+        headers = self._select_wanted(name, headers)
         recent_ms = self._host.wall_ms() - RECENT_MS
         if any(stamp_ms(newest_stamp(each)) >= recent_ms for each in headers.values()):
             yield self._in_flight
-            headers = {key: each for key, each in headers.items() if self._needs(name, key, each)}
+            headers = self._select_wanted(name, headers)
         yield from self._fetch_keys(name, sorted(headers))
 
+    def _select_wanted(
+        self, name: TreeName, headers: dict[ItemKey, Record]
+    ) -> dict[ItemKey, Record]:
+        """Return the headers of the records to fetch, and fail the tree if one has no room."""
+        needs = {key: self._judge(name, key, header) for key, header in headers.items()}
+        if _Need.NO_ROOM in needs.values():
+            self.failed.add(name)
+        return {key: headers[key] for key, need in needs.items() if need is _Need.WANTED}
+
     def _fetch_keys(self, name: TreeName, keys: list[ItemKey]) -> Steps[None]:
-        while keys and self._may_copy(name):
+        while keys and not self._fail_if_paused(name):
             merged = yield from self._fetch_page(name, keys[:KEYS_AT_ONCE_MAX])
             keys = [key for key in keys if key not in merged]
 
-    def _may_copy(self, name: TreeName) -> bool:
-        """A tree that is paused for lack of space is left to a later pass."""
-        if is_paused := name in self._trees.list_paused():
+    def _fail_if_paused(self, name: TreeName) -> bool:
+        """Leave a tree that is paused for lack of space to a later pass. Return whether it is."""
+        is_paused = name in self._trees.list_paused()
+        if is_paused:
             self.failed.add(name)
-        return not is_paused
+        return is_paused
 
-    def _needs(self, name: TreeName, key: ItemKey, theirs: Record) -> bool:
-        """Return whether to merge the peer's record. A full disk has room only for deletes."""
+    def _judge(self, name: TreeName, key: ItemKey, theirs: Record) -> _Need:
+        """Compare the peer's record with the local one. A full disk has room only for deletes."""
         data = self._trees.held(key)
         try:
             mine = EMPTY_RECORD if data is None else strip_payloads(decode_record(data))
         except CorruptData:
             mine = EMPTY_RECORD
         if supersedes(mine, strip_payloads(theirs)):
-            return False
+            return _Need.KNOWN
         is_full = self._trees.refusal() == DISK_FULL and (
             not self._trees.may_unblock_gc(name[0]) or name in self._trees.list_paused()
         )
-        if is_full and adds_values(mine, theirs):
-            self.failed.add(name)
-            return False
-        return True
+        return _Need.NO_ROOM if is_full and adds_values(mine, theirs) else _Need.WANTED
 
     def _merge(self, name: TreeName, request: Message) -> Steps[PulledItems]:
         """Send a request and merge the records of its response. Raises CorruptData."""
@@ -545,8 +565,9 @@ class Puller:
             if not self._trees.covers(name, key):  # its table was just dropped
                 continue
             try:
-                if self._trees.refusal() == DISK_FULL:  # Fail the tree if the record has no room.
-                    self._needs(name, key, decode_record(record))
+                is_full = self._trees.refusal() == DISK_FULL
+                if is_full and self._judge(name, key, decode_record(record)) is _Need.NO_ROOM:
+                    self.failed.add(name)
                 if host.absorb(key, record):
                     fresh.append((key, record))
             except CorruptData:  # valid digest but undecodable: the peer repairs it

@@ -113,22 +113,29 @@ class RecordPasses(Passes):
     def _build_puller(self, peer: NodeId, now_ms: float, in_flight_ms: float) -> Puller:
         if peer in self.remote:
             return Puller(self, peer, now_ms, in_flight_ms)
-        return LocalPuller(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS))
+        required = {name for name, at_ms in self._local[peer].wanted.items() if at_ms}
+        return LocalPuller(self, peer, now_ms, min(in_flight_ms, LONGEST_PAUSE_MS), required)
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """A local match needs no sync: whatever rests on it is logged after the records."""
-        if puller.is_local:
-            self._match(puller, names, self._now().monotonic_ms)
-        else:
+        if not isinstance(puller, LocalPuller):
             super()._match_when_durable(puller, names)
+            return
+        for name in puller.unproven.intersection(names):
+            self.state.in_sync.record_merge(puller.peer, name, puller.began_ms)
+        proven = [name for name in names if name not in puller.unproven]
+        self._match(puller, proven, self._now().monotonic_ms)
 
     def _run(self, running: RunningPass, reply: Reply | None, now_ms: float) -> list[Effect]:
         """A full memtable ends a local pass, so that a stalled node does not decline its peers."""
-        puller, is_full = running.puller, self.state.trees.refusal() == MEMORY_FULL
-        self.job.pace = LOCAL_PACE if puller.is_local else self.pace
-        if puller.is_local and (is_full or self._backlog not in (None, puller)):
+        puller = running.puller
+        if puller.peer in self.remote:
+            self.job.pace = self.pace
+            return super()._run(running, reply, now_ms)
+        self.job.pace = LOCAL_PACE
+        if self.state.trees.refusal() == MEMORY_FULL or self._backlog not in (None, puller):
             running.has_failed = True
-        elif puller.is_local and puller.fetched >= BACKLOG_MIN:
+        elif puller.fetched >= BACKLOG_MIN:
             self._backlog = puller
         return super()._run(running, reply, now_ms)
 
@@ -139,7 +146,7 @@ class RecordPasses(Passes):
             return
         if self._backlog is puller:
             self._backlog = None
-        if agenda.regular_ms == inf and (agenda.wanted or puller.unequal or puller.ahead):
+        if agenda.regular_ms == inf and (agenda.wanted or puller.unequal):
             delay_ms = self._follow_up_ms.get(peer, self._first_delay_ms)
             agenda.regular_ms = now_ms + delay_ms
             self._follow_up_ms[peer] = min(2 * delay_ms, self._node.timing.exchange_interval_ms)

@@ -6,9 +6,6 @@ from dynamo.exchanges import Exchanges, Reply
 from dynamo.messages.events import Send
 from dynamo.repair.passes.puller import Puller
 
-TASKS_MAX = 16
-"""Concurrent tasks of a pass. Raising it speeds up a catch-up, with more bytes in flight."""
-
 
 class RunningPass(Exchanges):
     """The started tasks of a `Puller`."""
@@ -28,7 +25,7 @@ class RunningPass(Exchanges):
         puller, unsent = self.puller, self._unsent
         decisions = [] if reply is None else self._take(reply, now_ms)
         decisions += self.advance(set(), now_ms)
-        while puller.tasks and len(self.tasks) < (1 if puller.is_local else TASKS_MAX):
+        while puller.tasks and len(self.tasks) < puller.tasks_max:
             decisions += self.start(puller.tasks.pop(), now_ms)
         unsent += [each for each in decisions if isinstance(each, Send)]
         sends: list[Send] = []
