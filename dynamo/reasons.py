@@ -14,9 +14,6 @@ class Reason(StrEnum):
     STAMP_AHEAD = "ahead of this node's clock"
     STAMP_TOO_OLD = "unless an earlier attempt was applied, use a new operation id with stamp"
     OWNER_SILENT = "the owner did not answer"
-    NEGATIVE_TTL = "a time to live of -"
-    NO_INCREMENTS = "increments need protocol 14"
-    NO_EDITS = "pop and expire need protocol 15"
 
 
 def parse_reason(message: str) -> Reason | None:

@@ -72,7 +72,7 @@ class MessageSpec:
 
 SPECS: Final[dict[int, MessageSpec]] = {}
 """Every declared message, by kind."""
-RETIRED_KINDS: Final = frozenset([23, 24, 25, 47, 48, 550, 551])
+RETIRED_KINDS: Final = frozenset([23, 24, 25, 47, 48, 136, 550, 551])
 """The kinds of messages that only earlier releases have. They are never reused."""
 
 

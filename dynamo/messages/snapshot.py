@@ -5,7 +5,7 @@ SelectTables, ReadSnapshot ────────────▶ SnapshotPage
 JoinSnapshot, FetchSnapshot ───────────▶ SnapshotPage
 SurveySnapshot ────────────────────────▶ SnapshotSurvey
 HashSnapshot ──────────────────────────▶ SnapshotHashes
-BeginRestore, PutRestored, EndRestore ─▶ Restored
+BeginRestore, PutRestored ─────────────▶ Restored
 OccupancyRequest ──────────────────────▶ OccupancyResponse
 DigestsRequest ────────────────────────▶ DigestsResponse
 """
@@ -290,18 +290,8 @@ PUT_RESTORED = declare(
 )
 
 
-class EndRestore(NamedTuple):
-    """Mark the restore complete: every owner has all its records."""
-
-    kind: int
-    id: int
-
-
-END_RESTORE = declare(EndRestore, 136, from_clients=True, permission=CLUSTER_ADMIN, expires=True)
-
-
 class Restored(NamedTuple):
-    """The step is durable. `whole`: the restore is complete."""
+    """The step is durable. `whole` is always False, and remains for the last release's clients."""
 
     kind: int
     id: int

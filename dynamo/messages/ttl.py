@@ -7,7 +7,6 @@ from dynamo.messages.permissions import WRITE_ITEM
 from dynamo.messages.registry import Recovery, declare
 from dynamo.model.pr import NO_PR
 from dynamo.model.types import TableId
-from dynamo.reasons import Reason
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 
 FOREVER_MS = -1
@@ -76,8 +75,6 @@ GET_AND_TOUCH = declare(
     recovery=Recovery.REFUSE,
     absent=_ABSENT,
 )
-NO_GET_AND_TOUCH = Failure(Code.INVALID_REQUEST, "get_and_touch needs a node with protocol 15")
-"""Not sent by nodes. The client reacts to it with a touch and a get."""
 
 
 class TouchResponse(NamedTuple):
@@ -118,12 +115,6 @@ def validate_ttl(ttl_ms: int) -> Failure | None:
 def validate_put_ttl(ttl_ms: int) -> Failure | None:
     """Like `validate_ttl`, but accept an expiry time."""
     return None if 0 < KEEP_MS - ttl_ms < _LATEST_EXPIRY_MS else validate_ttl(ttl_ms)
-
-
-def is_refused_by_old_node(failure: Failure) -> bool:
-    """Return whether a node before protocol 12 did not understand KEEP_MS or an expiry time."""
-    is_final = failure.code is Code.INVALID_REQUEST and not failure.unknown
-    return is_final and failure.reason is Reason.NEGATIVE_TTL
 
 
 def validate_touch_ttl(ttl_ms: int, table_ttl_ms: int) -> Failure | None:

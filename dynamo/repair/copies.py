@@ -124,6 +124,7 @@ class CopyLedger:
             "unconfirmed": unconfirmed,
             "unequal": unequal,
             "diverged": diverged,
+            "not_compared": [],  # documented, and read by the last release's `dynamo repair`
             "compared_age_ms": _measure_age_ms(compared_ms, now_ms),
             "swept_age_ms": _measure_age_ms([self._swept_ms.get(at, 0.0) for at in owned], now_ms),
         }

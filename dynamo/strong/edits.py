@@ -7,13 +7,9 @@ it is gone, a retry is refused as too old, and never removes another value.
 See design/strong-tables.md#receipts.
 """
 
-from typing import Final
-
-from dynamo.errors import Code, Failure
 from dynamo.messages.strong import Edit, Expire, Extend, Pop
 from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import OperationId
-from dynamo.reasons import Reason
 from dynamo.records.record import RetryWindow, operation_stamp
 from dynamo.strong.increments import record_receipt, refuse_spent_id
 from dynamo.strong.receipts import RECEIPTS_MAX, STAMP_BYTES, find_receipt
@@ -30,11 +26,6 @@ from dynamo.strong.register import (
 REMOVED_BYTES_MAX = 1 << 20
 """The values that an item keeps for retries of pops. Raising it enlarges the rounds of a contended
 item; lowering it leaves more retries with an unknown outcome."""
-
-EDITS_NEED_UPGRADE: Final = Failure(
-    Code.INVALID_REQUEST,
-    f"{Reason.NO_EDITS}; upgrade every node and run `dynamo upgrade finalize`",
-)
 
 
 def decide_edit(

@@ -9,7 +9,6 @@ from typing import Final
 from dynamo.errors import Code, Failure
 from dynamo.messages.strong import AS_FIELD, Increment
 from dynamo.model.types import OperationId
-from dynamo.reasons import Reason
 from dynamo.records.record import RetryWindow, operation_stamp
 from dynamo.strong.integers import is_int64, read_integer, write_integer
 from dynamo.strong.receipts import Receipt, add_receipt, find_receipt, prune_receipts
@@ -23,10 +22,6 @@ from dynamo.strong.register import (
 )
 from dynamo.util.tuples import new_tuple
 
-NEEDS_UPGRADE: Final = Failure(
-    Code.INVALID_REQUEST,
-    f"{Reason.NO_INCREMENTS}; upgrade every node and run `dynamo upgrade finalize`",
-)
 TTL_WITHOUT_CREATION: Final = (
     "a TTL applies only to a new item; omit it, or allow creating the item"
 )

@@ -3,10 +3,10 @@
     BeginRestore ─▶ the stable vectors are reset, and earlier writes get an unknown outcome
     PutRestored ──▶ records are merged, and acknowledged when durable
 
-Epochs begin and end a restore (`dynamo.membership.reconfiguration.restore_commands`). A client of
-an earlier release, or a cluster below protocol 11, has each node keep a phase instead:
+Epochs begin and end a restore (`dynamo.membership.reconfiguration.restore_commands`).
 
-    BeginRestore ─▶ BEGUN ─ PutRestored ─▶ LOADING ─ EndRestore ─▶ COMPLETE
+A store may also hold the phase of a restore that an earlier release ran without epochs. If that
+restore is half loaded, it counts as unfinished until another one replaces the tables.
 
 The records carry the old cluster's dots. If those became stable, records still to come would look
 stale, so tombstone GC is off until the end, also across restarts. Every owner is sent all records
@@ -29,7 +29,6 @@ from dynamo.messages.snapshot import (
     OCCUPANCY_RESPONSE,
     RESTORED,
     BeginRestore,
-    EndRestore,
     OccupancyRequest,
     OccupancyResponse,
     PutRestored,
@@ -42,7 +41,8 @@ from dynamo.ports import RecordStore
 
 RESTORING = "restoring"
 """Metadata name of the phase (one byte) followed by the snapshot id."""
-BEGUN, LOADING, COMPLETE = b"b", b"t", b"w"
+LOADING = b"t"
+COMPLETE = b"w"
 FENCED = "restore closes the node"
 """Metadata name, set with LOADING. Earlier releases served in that phase, so a node that one of
 them left there stays open."""
@@ -50,6 +50,7 @@ BARRIER = "restored"
 """Metadata name of an empty write: once it is durable, all earlier writes are."""
 RETRY_MS = 100
 """Retry delay suggested to the client when the store is full."""
+_NOT_RESTORING = Failure(Code.INVALID_REQUEST, "no snapshot is being restored")
 _COPIED = Failure(
     Code.INVALID_REQUEST,
     "this data directory is a copy from the old cluster; "
@@ -65,23 +66,21 @@ class RestoreService(Component):
         restores: Restores,
         find_occupied_table: Callable[[], str],
         epoch: Callable[[], int],
-        is_changing: bool,
         owns: Callable[[ItemKey], bool],
         absorb: Callable[[ItemKey, bytes], bool],
         begins_at: Callable[[int], None],
     ) -> None:
-        """`is_changing` is true during a ring change. `owns` checks that a key is valid and owned
-        here. `absorb` merges a record and raises CorruptData. `begins_at` sets the stamp up to
-        which write outcomes are unknown."""
+        """`owns` checks that a key is valid and owned here. `absorb` merges a record and raises
+        CorruptData. `begins_at` sets the stamp up to which write outcomes are unknown."""
         self._store, self._actor = store, actor
-        self._epoch, self._is_changing = epoch, is_changing
+        self._epoch = epoch
         self._owns, self._absorb, self._begins_at = owns, absorb, begins_at
         self._restore, self._finished = restores.of_cluster, restores.finished
         self._find_occupied_table = find_occupied_table
         # Once epochs have replaced the tables, a phase from before is void.
-        self._prefix = b"%d " % restores.epoch if restores.epoch else b""
+        prefix = b"%d " % restores.epoch if restores.epoch else b""
         stored = store.get_meta(RESTORING) or b""
-        stored = stored.removeprefix(self._prefix) if stored.startswith(self._prefix) else b""
+        stored = stored.removeprefix(prefix) if stored.startswith(prefix) else b""
         self._phase, self._snapshot = stored[:1], stored[1:]
         self._is_fenced = self._phase == LOADING and bool(store.get_meta(FENCED))
 
@@ -97,7 +96,6 @@ class RestoreService(Component):
         return {
             BeginRestore: self._begin,
             PutRestored: self._put,
-            EndRestore: self._end,
             OccupancyRequest: self._report_occupancy,
         }
 
@@ -115,44 +113,21 @@ class RestoreService(Component):
         if self._actor in request.writers:  # its dots would collide with the snapshot's
             return _refuse(source, request.id, _COPIED)
         if self._restore is None:
-            return self._begin_phases(source, request, now)
+            return _refuse(source, request.id, _NOT_RESTORING)
         if request.snapshot != self._restore.token.encode():
-            reason = "another restore is unfinished; resume or abort it with the newest `dynamo`"
+            reason = "another restore is unfinished; resume or abort it"
             return _refuse(source, request.id, Failure(Code.INVALID_REQUEST, reason))
         self._begins_at(now.wall_ms << LOGICAL_BITS)
         return self._reply_when_durable(source, request.id)
 
-    def _begin_phases(self, source: Source, request: BeginRestore, now: Instant) -> list[Effect]:
-        resumes = request.snapshot == self._snapshot
-        if resumes and self._phase == COMPLETE:
-            return [Send(source, Restored(RESTORED, request.id, True))]
-        reason = ""
-        if self._is_changing:
-            reason = "members are changing"
-        elif self._phase == LOADING and not resumes:
-            reason = "this node has part of another snapshot"
-        elif not resumes and self._find_occupied_table():
-            reason = "records are here already"
-        if reason:
-            message = f"{reason}; restore the snapshot into a new cluster, or one --table"
-            return _refuse(source, request.id, Failure(Code.INVALID_REQUEST, message))
-        if not resumes:
-            self._snapshot = request.snapshot
-            self._begins_at(now.wall_ms << LOGICAL_BITS)
-            self._set_phase(BEGUN)
-        return self._reply_when_durable(source, request.id)
-
     def _put(self, source: Source, request: PutRestored, now: Instant) -> list[Effect]:
-        if self._restore is None and self._phase not in (BEGUN, LOADING):
-            failure = Failure(Code.INVALID_REQUEST, "no snapshot is being restored")
-            return _refuse(source, request.id, failure)
+        if self._restore is None:
+            return _refuse(source, request.id, _NOT_RESTORING)
         if request.epoch != self._epoch():
             return _refuse(source, request.id, Failure(Code.WRONG_RING, "the members have changed"))
         if (cause := self._store.refusal()) is not None:
             full = Failure(Code.OVERLOADED, cause, retry_after_ms=RETRY_MS)
             return _refuse(source, request.id, full)
-        if self._phase == BEGUN:
-            self._set_phase(LOADING)
         try:
             for key, record in request.items:
                 if not self._owns(key):
@@ -162,19 +137,8 @@ class RestoreService(Component):
             return [Disconnect(source, str(error))]
         return self._reply_when_durable(source, request.id)
 
-    def _end(self, source: Source, request: EndRestore, now: Instant) -> list[Effect]:
-        if self._phase:
-            self._set_phase(COMPLETE)
-        return self._reply_when_durable(source, request.id)
-
-    def _set_phase(self, phase: bytes) -> None:
-        """Log the phase ahead of the records that follow."""
-        self._phase, self._is_fenced = phase, phase == LOADING
-        self._store.put_meta(FENCED, b"1" if self._is_fenced else b"")
-        self._store.put_meta(RESTORING, self._prefix + phase + self._snapshot)
-
     def _reply_when_durable(self, source: Source, id: int) -> list[Effect]:
-        answer = Send(source, Restored(RESTORED, id, self._phase == COMPLETE))
+        answer = Send(source, Restored(RESTORED, id, False))
         self._store.put_meta(BARRIER, b"", OnDurable(lambda _: [answer]))
         return []
 

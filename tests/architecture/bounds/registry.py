@@ -397,7 +397,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "requests in flight of a repair pass between regions, and the size of a response",
-        ("dynamo.repair.passes.tasks:TASKS_MAX", "dynamo.repair.passes.responder:PAGE_BYTES_MAX"),
+        ("dynamo.repair.passes.puller:TASKS_MAX", "dynamo.repair.passes.responder:PAGE_BYTES_MAX"),
         "the other trees and records follow",
         "dynamo_in_sync_age_seconds",
         "unit/dynamo/repair/test_passes.py::test_requests_in_flight_and_pages_are_bounded",

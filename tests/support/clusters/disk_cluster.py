@@ -159,9 +159,9 @@ class DiskCluster(InMemoryCluster):
         """Read a key and return its siblings, sorted."""
         return sorted(self.get(at, key, r, table=table).payloads)
 
-    def outcome(self, at: str, key: bytes, operation: OperationId) -> str:
+    def outcome(self, at: str, key: bytes, operation: OperationId, table: TableId = CART) -> str:
         """Query whether a write was applied."""
-        request = OutcomeRequest(OUTCOME_REQUEST, self.next_id(), 0, 0, CART, key, b"", operation)
+        request = OutcomeRequest(OUTCOME_REQUEST, self.next_id(), 0, 0, table, key, b"", operation)
         response = self.ask(at, request)
         assert isinstance(response, OutcomeResponse), response
         return response.state

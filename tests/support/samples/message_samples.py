@@ -247,7 +247,6 @@ SAMPLES: list[Any] = [
     s.FetchSnapshot(s.FETCH_SNAPSHOT, 29, (KEY,)),
     s.BeginRestore(s.BEGIN_RESTORE, 30, b"snapshot", ("n1/a",)),  # type: ignore[arg-type]
     s.PutRestored(s.PUT_RESTORED, 31, 1, ((KEY, b"record"),)),  # type: ignore[arg-type]
-    s.EndRestore(s.END_RESTORE, 32),
     s.Restored(s.RESTORED, 32, True),
     s.RestoreAccess(s.RESTORE_ACCESS, "token"),
     s.OccupancyRequest(s.OCCUPANCY_REQUEST, 33),

@@ -81,7 +81,6 @@ def test_unavailable_reports_the_write_outcome() -> None:
         ("this node is rejecting writes: disk full; retry later", Reason.DISK_FULL, 0),
         ("the operation's stamp is 900 ms ahead of this node's clock", Reason.STAMP_AHEAD, 0),
         ("the owner did not answer", Reason.OWNER_SILENT, 0),
-        ("a time to live of -2 ms is not within 1 to 9", Reason.NEGATIVE_TTL, 0),
         (
             "too old; unless an earlier attempt was applied, use a new operation id with stamp 42",
             Reason.STAMP_TOO_OLD,

@@ -115,7 +115,7 @@ def _explain_failure(silent: Iterable[str], agreed: bool) -> tuple[str, ...]:
 
 
 def _as_json(nodes: dict[str, Any], agreed: bool) -> dict[str, Any]:
-    fields = ("state", "reason", "in_sync", "trees_growing", "strong_not_compared")
+    fields = ("state", "reason", "in_sync", "trees_growing")
     return {
         "in_sync": agreed,
         "left_out": [*_list_omissions(nodes)],

@@ -14,7 +14,6 @@ from simulator.simulated_loop import Simulation
 
 from dynamo.errors import CorruptData, DynamoError, Unavailable
 from dynamo.messages.strong import Increment
-from dynamo.reasons import Reason
 from dynamo.strong.register import Verdict
 from dynamo.testing.cluster.store import Violation
 from dynamo_client import MSGPACK, Codec, OutOfBounds
@@ -140,8 +139,7 @@ class Increments:
 
     async def _find_outcome(self, client: Client, error: DynamoError, *, is_api: bool) -> Outcome:
         failure = to_failure(error)
-        is_too_new = is_api and failure.reason is Reason.NO_INCREMENTS
-        if not (is_too_new or isinstance(failure.error() if is_api else error, EXPECTED_ERRORS)):
+        if not isinstance(failure.error() if is_api else error, EXPECTED_ERRORS):
             raise Violation(f"an increment was rejected with {error!r}")
         if not failure.unknown:
             return Outcome.NOT_APPLIED

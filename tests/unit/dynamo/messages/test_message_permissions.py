@@ -77,7 +77,6 @@ ALLOWED: dict[str, set[str]] = {
     "ReportTrial": ADMINS,
     "BeginRestore": ADMINS,
     "PutRestored": ADMINS,
-    "EndRestore": ADMINS,
     "OccupancyRequest": ADMINS,
     "RestoreAccess": USERS,
     "CompactRequest": ADMINS,

@@ -17,7 +17,6 @@ from dynamo.messages.snapshot import (
     BEGIN_RESTORE,
     BEGIN_SNAPSHOT,
     DIGESTS_REQUEST,
-    END_RESTORE,
     FETCH_SNAPSHOT,
     JOIN_SNAPSHOT,
     PUT_RESTORED,
@@ -26,7 +25,6 @@ from dynamo.messages.snapshot import (
     BeginSnapshot,
     DigestsRequest,
     DigestsResponse,
-    EndRestore,
     FetchSnapshot,
     JoinSnapshot,
     PutRestored,
@@ -35,14 +33,17 @@ from dynamo.messages.snapshot import (
     SnapshotBegun,
     SnapshotPage,
 )
+from dynamo.model.restores import Restore, Restores
 from dynamo.model.types import Actor, ItemKey, NodeId
 from dynamo.repair.backup.pages import PAGE_BYTES_MAX, PAGE_ITEMS_MAX
+from dynamo.repair.backup.restore import RestoreService
 from dynamo.repair.backup.snapshot import (
     BEGINNING,
     IDLE_MS,
     READS_MAX,
     SnapshotService,
 )
+from dynamo.storage.memory.engine import MemoryEngine
 
 END = ItemKey(b"\xff" * 6)
 READ = ReadSnapshot(READ_SNAPSHOT, 2, ItemKey(b""), END)
@@ -191,67 +192,75 @@ def test_restore_into_a_copied_directory_is_refused(world: SingleNode) -> None:
     assert refusal(world.feed_message(7, copied)) == Code.INVALID_REQUEST
 
 
-def test_restore_needs_an_empty_node_and_one_snapshot(world: SingleNode) -> None:
+@pytest.fixture
+def restoring(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Put a restore into every epoch. Request it before `world`."""
+    monkeypatch.setattr(Restores, "of_cluster", Restore("this", "sha", 1, gap=1))
+
+
+def test_nothing_is_loaded_without_a_restore(world: SingleNode) -> None:
+    put = PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),))
+    assert refusal(world.feed_message(7, BEGIN_NEW)) == Code.INVALID_REQUEST
+    assert refusal(world.feed_message(7, put)) == Code.INVALID_REQUEST
+
+
+def test_a_restore_needs_its_token_and_epoch(restoring: None, world: SingleNode) -> None:
     (key,) = keys(1)
     put = PutRestored(PUT_RESTORED, 4, 1, ((key, record(1)),))
-    assert refusal(world.feed_message(7, put)) == Code.INVALID_REQUEST
     assert not world.feed_message(7, BEGIN_NEW)
     assert sent(world.persist(), Restored)
     assert not world.feed_message(7, put)
     assert sent(world.persist(), Restored)
     assert world.store.get(key) == record(1)
     assert refusal(world.feed_message(7, put._replace(epoch=2))) == Code.WRONG_RING
-    assert (
-        refusal(world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")))
-        == Code.INVALID_REQUEST
-    )
+    other = BEGIN_NEW._replace(snapshot=b"other")
+    assert refusal(world.feed_message(7, other)) == Code.INVALID_REQUEST
     assert not world.feed_message(7, BEGIN_NEW), "the same one goes on"
-    world.feed_message(7, EndRestore(END_RESTORE, 5))
-    assert refusal(world.feed_message(7, put)) == Code.INVALID_REQUEST
-    assert (
-        refusal(world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")))
-        == Code.INVALID_REQUEST
-    )
 
 
-def test_completed_restore_is_reported(world: SingleNode) -> None:
-    """A client needs this to resume a restore that was interrupted at its end."""
-    put = PutRestored(PUT_RESTORED, 4, 1, ((keys(1)[0], record(1)),))
-    world.feed_message(7, BEGIN_NEW, put)
-    assert [response.whole for response in sent(world.persist(), Restored)] == [False, False]
-    world.feed_message(7, EndRestore(END_RESTORE, 5))
-    assert [response.whole for response in sent(world.persist(), Restored)] == [True]
-    (response,) = sent(world.feed_message(7, BEGIN_NEW), Restored)
-    assert response.whole
+@pytest.mark.parametrize(
+    ("phase", "fenced", "expected"),
+    [
+        (b"b", b"", (False, False, "")),
+        (b"t", b"", (True, False, "")),
+        (b"t", b"1", (True, True, "")),
+        (b"w", b"", (False, False, "abcd")),
+    ],
+)
+def test_the_phase_that_an_earlier_release_stored_is_obeyed(phase, fenced, expected) -> None:
+    def load(restores: Restores) -> tuple[bool, bool, str]:
+        service = RestoreService(
+            store,
+            "n1/a",
+            restores,
+            find_occupied_table=str,
+            epoch=int,
+            owns=bool,
+            absorb=lambda *_: True,
+            begins_at=lambda _: None,
+        )
+        status = service.status(0)
+        return status["restoring"], service.is_fenced(), status["restored_from"]
 
-
-def test_restore_without_records_does_not_block_gc(world: SingleNode) -> None:
-    """The restore may have been abandoned because another node refused it."""
-    world.feed_message(7, BEGIN_NEW)
-    assert not world.kernel.status()["restoring"]
-    assert not world.feed_message(7, BEGIN_NEW._replace(snapshot=b"other")), (
-        "it may take another one"
-    )
-    fill(world, keys(1))
-    assert refusal(world.feed_message(7, BEGIN_NEW)) == Code.INVALID_REQUEST
-
-
-def test_restore_resumes_after_anti_entropy_added_records(world: SingleNode) -> None:
-    world.feed_message(7, BEGIN_NEW)
-    fill(world, keys(1))
-    assert not world.feed_message(7, BEGIN_NEW)
+    store = MemoryEngine()
+    store.put_meta("restoring", phase + b"\xab\xcd")
+    store.put_meta("restore closes the node", fenced)
+    assert load(Restores()) == expected
+    assert load(Restores(epoch=5)) == (False, False, ""), "a later restore has replaced the tables"
 
 
 @pytest.mark.parametrize(
     "wrong", [(b"\x00\x00" + keys(1)[0][2:], record(1)), (keys(1)[0], b"x" * 40), (b"x" * 9, b"")]
 )
-def test_invalid_record_disconnects(world: SingleNode, wrong: tuple[ItemKey, bytes]) -> None:
+def test_invalid_record_disconnects(
+    restoring: None, world: SingleNode, wrong: tuple[ItemKey, bytes]
+) -> None:
     world.feed_message(7, BEGIN_NEW)
     (effect,) = world.feed_message(7, PutRestored(PUT_RESTORED, 4, 1, (wrong,)))
     assert isinstance(effect, Disconnect)
 
 
-def test_full_store_reports_overloaded() -> None:
+def test_full_store_reports_overloaded(restoring: None) -> None:
     world = SingleNode(memory_bytes_max=1000)
     world.feed_message(7, BEGIN_NEW)
     for number, key in enumerate(keys(9)):
@@ -259,7 +268,7 @@ def test_full_store_reports_overloaded() -> None:
     assert refusal(effects) == Code.OVERLOADED
 
 
-def test_digests_reflect_restored_records(world: SingleNode) -> None:
+def test_digests_reflect_restored_records(restoring: None, world: SingleNode) -> None:
     def ask() -> dict[tuple[int, int], int]:
         (response,) = sent(
             world.feed_message(7, DigestsRequest(DIGESTS_REQUEST, 9)), DigestsResponse

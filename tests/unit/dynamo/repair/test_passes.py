@@ -37,11 +37,10 @@ from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
-from dynamo.repair.passes.puller import ALL_LEAVES
+from dynamo.repair.passes.puller import ALL_LEAVES, TASKS_MAX
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.passes.responder import PAGE_BYTES_MAX
 from dynamo.repair.passes.service import DEFERRAL_MS_MAX
-from dynamo.repair.passes.tasks import TASKS_MAX
 from dynamo.repair.state import build_repair_state
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.testing.cluster.cluster import build_first_ring
