@@ -4,9 +4,8 @@ import pytest
 from clusters.membership_cluster import MembershipCluster, address_of
 
 from dynamo.membership.reconfiguration.change import LEAVER_TIMEOUT_MS
-from dynamo.messages.kv import PUT_RESPONSE
+from dynamo.messages.kv import HINT_PUT, PUT_RESPONSE
 from dynamo.model.types import NodeId
-from dynamo.ports import DISK_FULL
 
 KEY = b"alice"
 
@@ -75,12 +74,13 @@ def test_leaver_copies_its_hints_for_a_dead_owner_to_w_nodes_that_stay(is_full: 
 def test_leave_waits_while_too_few_nodes_can_take_the_hints(
     monkeypatch: pytest.MonkeyPatch, remedy: str
 ) -> None:
-    """Two members have full disks."""
+    """Two members refuse the hints, because the leaver sends them as ordinary ones."""
     world = HintedCluster(is_unrelated=True)
     holder, other = world.fallbacks
     world.request_leave(holder)
+    monkeypatch.setattr("dynamo.repair.handoff.leaver.HINT_HANDOVER", HINT_PUT)
     for name in world.owners[:2]:
-        monkeypatch.setattr(world.cluster.stores[name], "refusal", lambda: DISK_FULL)
+        monkeypatch.setattr(world.cluster.cores[name].kernel.hints, "_bytes_max", 0)
     world.cluster.pass_ms(5000)
     assert world.epoch == 2, "the leave finished too early"
     waiting = world.cluster.cores[other].kernel.status()["change"]["waiting"]
