@@ -11,8 +11,6 @@ from typing import Final
 
 from dynamo.model.types import NodeId
 
-PROTOCOL_MIN: Final = 9
-"""The first release's version. Nodes always accept it from clients."""
 PROTOCOL_10: Final = 10
 PROTOCOL_11: Final = 11
 PROTOCOL_12: Final = 12
@@ -23,6 +21,11 @@ PROTOCOL_16: Final = 16
 PROTOCOL_17: Final = 17
 PROTOCOL_18: Final = 18
 PROTOCOL_19: Final = 19
+PROTOCOL_MIN: Final = PROTOCOL_18
+"""The floor: the last release's version. Older nodes and clients are refused, and an older store
+is raised to it before its node serves (`dynamo_node.runtime.older_store`)."""
+OLDEST_RELEASE: Final = "0.10.0"
+"""The release that added PROTOCOL_MIN, for messages."""
 PROTOCOL_MAX: Final = PROTOCOL_19
 """The newest version that this code supports."""
 

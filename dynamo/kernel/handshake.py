@@ -18,14 +18,13 @@ import msgspec
 
 from dynamo.errors import CorruptData, DynamoError, WrongCluster
 from dynamo.kernel.node_core import NodeCore
-from dynamo.kernel.released_clients import choose_fingerprint
 from dynamo.membership.addresses import WILDCARDS, Address
 from dynamo.messages.hello import Hello, Start, fit_starts
 from dynamo.messages.registry import Message
 from dynamo.model.cluster_time import ClockReading
 from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
-from dynamo.protocol import PROTOCOL_MIN, V_FOUNDING_FACTS
+from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.recovery import lineage
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, is_founder
 from dynamo.repair.recovery.rollback_detection import (
@@ -43,7 +42,7 @@ REFUSAL_REPORTED_MS, MOVE_REPORTED_MS = 60_000, 86_400_000
 PEER_BOOTS = "starts of peers"
 _ANCESTORS, _COPIES = "ancestors", "copies of peers"
 _TWIN_REFUSAL = "has called while another process runs as"
-"""The refused node compares this text, which earlier releases send too."""
+"""The refused node compares this text, which the last release sends too."""
 
 
 class PeerRefused(WrongCluster):
@@ -165,12 +164,9 @@ class Handshake:
             return hello
         if theirs.role == "node":
             return hello._replace(mark=core.marks.get_witnessed(theirs.name))
-        if theirs.version_max >= V_FOUNDING_FACTS:
-            limits = astuple(core.config.founding_limits or core.config.limits)
-            hello = hello._replace(partitions=core.config.partitions, founding_limits=limits)
-        fingerprint = choose_fingerprint(core, theirs.version_max)
         return hello._replace(
-            cluster=fingerprint,
+            partitions=core.config.partitions,
+            founding_limits=astuple(core.config.founding_limits or core.config.limits),
             version_min=PROTOCOL_MIN,
             active_protocol=core.kernel.state.protocol,
             boot_history=(),

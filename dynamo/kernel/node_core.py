@@ -71,7 +71,6 @@ from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import node_of
 from dynamo.pacing import Governor
 from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
-from dynamo.protocol import V_DIFFERENCE_SCANS
 from dynamo.repair.backup.archive import ArchiveService
 from dynamo.repair.handoff.copy_plan import CopyPlan
 from dynamo.repair.handoff.transfers import COPIED, KEPT, Transfers, decode_copied
@@ -164,7 +163,7 @@ class NodeCore:
     ) -> None:
         """`missing`: partitions lost with a disk, which are rebuilt before they count for reads."""
         self._identity, self._store, self._metrics = identity, store, metrics
-        upgrades = UpgradeManager(identity.node, store, lambda: self.topology.members)
+        upgrades = UpgradeManager(identity.node, store, lambda: self.topology)
         self.reconfiguration = ReconfigurationManager(
             Voter(identity.node, identity.incarnation),
             membership.state,
@@ -646,6 +645,6 @@ class NodeCore:
         )
 
     def _pack_leaves(self, source: NodeId, partition: PartitionId) -> PackedLeaves | None:
-        if self.kernel.state.versions.links.get(source, 0) < V_DIFFERENCE_SCANS:
+        if source not in self.kernel.state.versions.links:
             return None
         return self.kernel.components.differences.pack_leaves(partition)

@@ -27,7 +27,6 @@ from dynamo.messages.membership import (
 )
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import V_NODE_TRANSACTIONS
 
 CHECKS_MAX = 256
 """Confirmations in progress. The oldest one fails when another begins."""
@@ -46,11 +45,6 @@ class EpochCheck(Exchanges):
         return {ConfirmEpoch: self._begin, EpochQuery: self._answer, EpochAnswer: self.on_response}
 
     def _begin(self, source: Source, request: ConfirmEpoch, now: Instant) -> list[Decision]:
-        if self._reconfiguration.upgrades.versions.active < V_NODE_TRANSACTIONS:
-            if not self._reconfiguration.is_voter:  # a new disk may not have the version yet
-                return [Send(source, failed(request.id, _UNCONFIRMED))]
-            problem = "this needs protocol 11; run `dynamo upgrade finalize` first"
-            return [Send(source, failed(request.id, Failure(Code.INVALID_REQUEST, problem)))]
         evicted = self.time_out_oldest(now.monotonic_ms) if len(self.tasks) == CHECKS_MAX else []
         return evicted + self.start(self._confirm(source, request.id), now.monotonic_ms)
 

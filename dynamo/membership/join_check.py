@@ -17,7 +17,6 @@ from dynamo.messages.events import Effect, Send
 from dynamo.messages.membership import JOIN_ANSWER, JOIN_QUERY, JoinAnswer, JoinQuery
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import V_JOIN_CHECK
 
 RETRY_MS = 50.0
 """Interval between queries. Raising it delays the vote if a voter learns the epoch late."""
@@ -43,17 +42,12 @@ class JoinCheck(Component):
         if self.deadline() is None:
             return []
         self._due_ms, topology = now_ms + RETRY_MS, self._reconfiguration.topology
-        versions, waiting = self._reconfiguration.upgrades.versions.links, up - self._answered
+        waiting = up - self._answered
         return [
             Send(voter.node, JoinQuery(JOIN_QUERY, self._id, topology.epoch))
             for voter in topology.deciders
-            if voter.node in waiting and versions.get(voter.node, 0) >= V_JOIN_CHECK
+            if voter.node in waiting
         ]
-
-    def is_imminent(self) -> bool:
-        """Return whether a confirmation can be expected: earlier releases give none."""
-        versions = self._reconfiguration.upgrades.versions.links
-        return self.is_joining and all(each >= V_JOIN_CHECK for each in versions.values())
 
     def _answer(self, source: NodeId, query: JoinQuery, now: Instant) -> list[Effect]:
         if not self._reconfiguration.knows_nothing_after(query.epoch):

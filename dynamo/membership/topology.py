@@ -42,9 +42,9 @@ from dynamo.util.tuples import list_appended
 
 FORMAT_VERSION = 5
 REVISION_FORMAT = 6
-"""Used only by revisions, which need protocol 10."""
+"""Used only by revisions."""
 RESIZE_FORMAT = 7
-"""Used only during and after a resize, which needs protocol 11."""
+"""Used only during and after a resize."""
 DEPARTURE_FORMAT = 8
 """Used only once a region has left."""
 FORMER_REGIONS_MAX = 16
@@ -95,7 +95,7 @@ class Topology(NamedTuple):
     former_regions: tuple[str, ...] = ()
     """The regions that were removed or evicted. Clients may still name them."""
     history: RingHistory | None = None
-    """Needs protocol 17. It is encoded after the schema's fields, where older clients ignore it."""
+    """It is encoded after the schema's fields. An epoch of an earlier release may have none."""
 
     @property
     def rings(self) -> Rings:
@@ -368,7 +368,7 @@ def _loses_owners(before: tuple[TableConfig, ...], after: tuple[TableConfig, ...
 
 
 def as_continuation(before: Topology, after: Topology) -> Topology:
-    """Mark the next epoch as a continuation if it qualifies. Protocol 14 must be active."""
+    """Mark the next epoch as a continuation if it qualifies."""
     if not _continues(before, after):
         return after
     return after._replace(schema=after.schema._replace(copy_start=before.copy_start))
@@ -409,7 +409,7 @@ def _check_regions(schema: Schema, ring: Ring) -> None:
 
 
 def as_revision(before: Topology, after: Topology) -> Topology:
-    """Mark the next epoch as a revision if it qualifies. Protocol 10 must be active."""
+    """Mark the next epoch as a revision if it qualifies."""
     if not has_same_quorums(before, after):
         return after
     return after._replace(revision=before.revision + 1)

@@ -17,6 +17,7 @@ import msgspec
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster, reraise_interrupt
 from dynamo.messages.hello import HELLO_BYTES_MAX, Durability, Hello, Role
+from dynamo.protocol import OLDEST_RELEASE, PROTOCOL_MIN
 from dynamo.wire.wrong_protocol import describe_mismatch, encode_http_refusal
 
 MAGIC: Final = b"DYNM"
@@ -53,7 +54,7 @@ def agree(mine: Hello, theirs: Hello) -> int:
     if version < max(mine.version_min, theirs.version_min):
         raise IncompatiblePeer(
             f"{theirs.role} {theirs.name!r} speaks protocol {_format_versions(theirs)}, "
-            f"we speak {_format_versions(mine)}; upgrade the older side"
+            f"we speak {_format_versions(mine)}; {_name_upgrade_step(theirs)}"
         )
     if mine.cluster and theirs.cluster and mine.cluster != theirs.cluster:
         raise WrongCluster(
@@ -66,6 +67,17 @@ def agree(mine: Hello, theirs: Hello) -> int:
         if dialer.expects not in ("", acceptor.name):
             raise ProtocolViolation(f"{acceptor.name} is at this address, not {dialer.expects}")
     return version
+
+
+def _name_upgrade_step(theirs: Hello) -> str:
+    if theirs.version_max >= PROTOCOL_MIN:
+        return "upgrade the older side"
+    if theirs.role == "client":
+        return f"upgrade the client to release {OLDEST_RELEASE} or later"
+    return (
+        f"a rolling upgrade starts from release {OLDEST_RELEASE}, so stop all nodes, "
+        "and start each on the new release"
+    )
 
 
 class HelloDecoder:
@@ -176,7 +188,7 @@ def _decode(body: bytes) -> Hello | Refusal:
 
 
 def _read_optional(fields: dict[Any, Any], name: str, shape: Any) -> Any:
-    """Return a field that older releases do not send, or its default."""
+    """Return a field that may be missing, or its default."""
     if not fields.get(name):
         return Hello._field_defaults[name]
     try:

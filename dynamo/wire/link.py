@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 from dynamo.errors import ProtocolViolation, TlsFailed
 from dynamo.messages.hello import Hello
 from dynamo.metrics import Histogram
-from dynamo.protocol import V_LINK_TIME
 from dynamo.toolkit.process import real_time as time
 from dynamo.util.addresses import format_address
 from dynamo.wire.frames import KIND_APPLICATION_MIN, FrameDecoder, Message, pack_message
@@ -37,7 +36,7 @@ KIND_PONG: Final = 2
 KIND_QUICKEST: Final = 3
 """Sent between nodes at a ping interval in which `TransitTimes.quickest_us` has changed."""
 KIND_TIME: Final = 4
-"""Protocol 13. Without a field it subscribes to the peer's time; with one it reports that in ms."""
+"""Without a field it subscribes to the peer's time; with one it reports that in ms."""
 TIME_CHECK_S: Final = 0.01
 """How far the wall clock moves before a busy link reads the cluster time again."""
 TIME_REPORT_MS: Final = 250
@@ -210,9 +209,8 @@ class Link(Sender):
         self._half_close()
 
     def subscribe_to_time(self) -> None:
-        """Ask the peer to keep reporting its time, if its protocol version can."""
-        if self.version >= V_LINK_TIME:
-            self.send((KIND_TIME,))
+        """Ask the peer to keep reporting its time."""
+        self.send((KIND_TIME,))
 
     def report_time(self) -> None:
         """Tell a subscriber of a changed time now, instead of ahead of the next response."""

@@ -19,12 +19,8 @@ from typing import Any, Self
 
 from dynamo.model.workers import node_of
 from dynamo.toolkit.process.child import ChildProcess, python_command
+from dynamo_bench.harness.forks import ForkedProcess
 from dynamo_client import Unavailable, sync
-
-try:
-    from dynamo_bench.harness.forks import ForkedProcess
-except ImportError:  # when recording 0.6.0
-    ForkedProcess = ChildProcess
 
 TIMEOUT_S = 180
 PORTS = 9
@@ -152,14 +148,20 @@ class Deployment:
         finally:
             process.signal(signal.SIGKILL)
 
-    def start_nodes(self, *names: str, bootstrap: bool = False) -> None:
+    def start_nodes(self, *names: str, bootstrap: bool = False, without: str = "") -> None:
         """Start the named nodes, or all, and wait until they serve."""
+        self.spawn_nodes(*names, bootstrap=bootstrap, without=without)
+        self.wait_until_serving()
+
+    def spawn_nodes(self, *names: str, bootstrap: bool = False, without: str = "") -> None:
+        """Start the named nodes, or all. An older store does not wait for those in `without`."""
         options = ["--config=cluster.yml", "--log-level=warning"]
         if bootstrap:
             options.append("--bootstrap")
+        if without:
+            options.append(f"--upgrade-without={without}")
         for name in names or self.nodes:
             self._spawn(name, "dynamo_node", "run", f"--name={name}", *options)
-        self.wait_until_serving()
 
     def wait_until_serving(self) -> None:
         wait_until(self._nodes_are_ready, "the nodes serve")
@@ -219,6 +221,10 @@ class Deployment:
         """Start a program of a sample that embeds the store."""
         self._spawn("embedded", sample, program, shifts_every_clock=True)
         return self._processes["embedded"]
+
+    def read_output(self, name: str) -> str:
+        self._assert_running()
+        return str(self._processes[name].output_tail())
 
     def find_pid(self, name: str) -> int:
         self._assert_running()

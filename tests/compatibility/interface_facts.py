@@ -30,6 +30,12 @@ def assert_compatible(file: Path, current: Snapshot) -> None:
     assert not breaks, "\n".join([f"incompatible with release {file.parent.name}:", *breaks])
 
 
+def assert_same_output(release: Path, file: str, current: Snapshot) -> None:
+    """Only the last release has snapshots. On older data, the commands must merely work."""
+    if (release / "names.txt").exists():
+        assert_compatible(release / file, current)
+
+
 def save_snapshot(file: Path, snapshot: Snapshot) -> None:
     """Write JSON with one name per line."""
     lines = [f"{json.dumps(name)}: {json.dumps(snapshot[name])}" for name in sorted(snapshot)]

@@ -26,7 +26,7 @@ from dynamodb_sample import (
     open_clients,
     read_stream,
 )
-from interface_facts import assert_compatible
+from interface_facts import assert_same_output
 from processes.cluster_process import free_port
 from rest_sample import (
     ADDRESS,
@@ -80,7 +80,7 @@ def upgraded(
     extract(release / "data", directory, "data", "exports")
     now_s = state["stopped_s"] + DOWNTIME_S
     with Deployment(directory, 4, now_s, free_port(PORTS)) as deployment:
-        deployment.start_nodes("n1", "n2", "n3")
+        deployment.start_nodes("n1", "n2", "n3", without="n4")
         wait_until(lambda: deployment.count_hints("n4") >= state["hints"], "all hints are loaded")
         deployment.start_nodes("n4")
         yield deployment
@@ -196,7 +196,7 @@ def test_exports_import(upgraded: Deployment, db: sync.Database, extension: str)
     check_values(db, LOGGED, table_prefix=f"{extension}_")
 
 
-@pytest.mark.recorded("dynamodb-output.json")
+@pytest.mark.recorded("secured.tar.xz")
 def test_transactions_are_finished_and_logged_once(db: sync.Database, state: State) -> None:
     assert pay(db) is None, "the token is remembered"
     check_transactions(db)
@@ -214,7 +214,7 @@ def test_transactions_are_finished_and_logged_once(db: sync.Database, state: Sta
     assert [(each.key, each.new) for page in pages for each in page.records] == [(b"last", 1)]
 
 
-@pytest.mark.recorded("dynamodb-output.json")
+@pytest.mark.recorded("secured.tar.xz")
 def test_dynamodb_tables_streams_and_tokens_work(
     release: Path, upgraded: Deployment, state: State
 ) -> None:
@@ -228,7 +228,7 @@ def test_dynamodb_tables_streams_and_tokens_work(
         assert rest["Items"] == ITEMS[:1]
         assert read_stream(streams, state["stream"])[0] == EVENTS
         assert read_stream(streams, state["stream"], state["stream checkpoints"])[0] == EVENTS[4:]
-    assert_compatible(release / "dynamodb-output.json", describe_dynamodb_metrics(upgraded))
+    assert_same_output(release, "dynamodb-output.json", describe_dynamodb_metrics(upgraded))
     upgraded.stop("dynamodb")
 
 
@@ -361,7 +361,7 @@ def test_the_shop_resumes_its_sagas(
     files = upgraded.directory.glob("data/mails/*.eml")
     mails = [file for file in files if b"ann@example.com" not in file.read_bytes()]
     assert {mail.name.partition("@")[0] for mail in mails} == sold
-    assert_compatible(release / "shop-output.json", describe_shop_output(upgraded))
+    assert_same_output(release, "shop-output.json", describe_shop_output(upgraded))
 
 
 def test_a_restored_cluster_has_the_released_data_and_output(
@@ -378,4 +378,4 @@ def test_a_restored_cluster_has_the_released_data_and_output(
             if "log positions" in state:
                 check_transactions(db)
         output |= describe_store_output(deployment)
-    assert_compatible(release / "store-output.json", output)
+    assert_same_output(release, "store-output.json", output)

@@ -48,7 +48,7 @@ def test_rewinds_and_revocations_hold(release: Path, tmp_path: Path) -> None:
     extract(release / "forced", tmp_path)
     now_s = state["stopped_s"] + 120
     with Deployment(tmp_path, 3, now_s, free_port(PORTS), secure=True) as deployment:
-        deployment.start_nodes("n2")
+        deployment.start_nodes("n2", without="n1,n3")
         with deployment.connect() as db, pytest.raises(Unavailable):
             db.security.grant("shop", "read", "ledger")  # concurrent with its revocation
         deployment.start_nodes("n1", "n3")

@@ -11,7 +11,7 @@ from deployment import PORTS, Deployment, extract, wait_until
 from describe_output import describe_regional_output, run_dynamo
 from drivers.ddb_clients import Client
 from dynamodb_sample import EVENTS, TABLE, check_dynamodb, open_clients, read_stream
-from interface_facts import assert_compatible
+from interface_facts import assert_same_output
 from processes.cluster_process import free_port
 from regional_sample import (
     ARCHIVE,
@@ -51,7 +51,7 @@ def state(release: Path) -> State:
 def upgraded(
     release: Path, state: State, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Deployment]:
-    """The current code on the release's directories. The upgrade is not finalized."""
+    """The current code on the release's directories."""
     directory, now_s = tmp_path_factory.mktemp("regional"), state["stopped_s"] + DOWNTIME_S
     extract(release / "regional", directory)
     with Deployment(directory, 3, now_s, free_port(PORTS), regional=True) as deployment:
@@ -141,7 +141,7 @@ def test_the_continuous_backup_restores_a_table_and_goes_on(
 
 
 def test_commands_and_metrics_have_the_released_output(release: Path, upgraded: Deployment) -> None:
-    assert_compatible(release / "regional-output.json", describe_regional_output(upgraded))
+    assert_same_output(release, "regional-output.json", describe_regional_output(upgraded))
 
 
 @pytest.mark.long

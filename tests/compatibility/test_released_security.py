@@ -11,7 +11,7 @@ from deployment import PORTS, Deployment, extract
 from describe_output import describe_secured_output, run_dynamo
 from drivers.ddb_clients import refused
 from dynamodb_sample import EVENTS, check_dynamodb, open_clients, read_stream
-from interface_facts import assert_compatible
+from interface_facts import assert_same_output
 from processes.cluster_process import free_port
 from sample_edits import relocate_claims
 from secured_sample import CHAINS, GENERATIONS, NOTE, USERS, read_items
@@ -125,7 +125,7 @@ def test_a_chain_is_continued_and_each_backup_restores(
 
 
 def test_commands_have_the_released_output(release: Path, upgraded: Deployment) -> None:
-    assert_compatible(release / "secured-output.json", describe_secured_output(upgraded))
+    assert_same_output(release, "secured-output.json", describe_secured_output(upgraded))
 
 
 def test_a_chain_restores_into_a_new_cluster(release: Path, state: State, tmp_path: Path) -> None:

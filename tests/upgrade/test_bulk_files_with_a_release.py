@@ -1,4 +1,4 @@
-"""Exports and backups of every table kind have the content that release 0.8.0's command writes.
+"""Exports and backups of every table kind have the content that the last release's command writes.
 
 This needs the git history.
 """
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from drivers.backup_checks import dynamo
+from plugins.stages import RELEASE
 from processes.cluster_process import ClusterProcess, run
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
@@ -65,7 +66,7 @@ def read_parts(location: Path) -> dict[str, bytes]:
 
 async def test_the_files_are_the_same_and_the_backup_restores(tmp_path: Path) -> None:
     (directory := tmp_path / "release").mkdir()
-    release = extract_release("c4620ee", directory, Path(__file__).parents[2])
+    release = extract_release(RELEASE, directory, Path(__file__).parents[2])
     cluster = ClusterProcess(tmp_path / "data", 4)
     async with cluster, connect(cluster.seeds, timeout_ms=20_000) as db:
         await fill(db)

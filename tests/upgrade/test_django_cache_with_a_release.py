@@ -1,4 +1,4 @@
-"""Django workers of release 0.5.0 and of this one share a cache. This needs the git history."""
+"""Django workers of the last release and of this one share a cache. This needs the git history."""
 
 import asyncio
 import sys
@@ -6,6 +6,7 @@ from pathlib import Path
 
 import django_worker
 import pytest
+from plugins.stages import RELEASE
 from processes.cluster_process import SMALL_NODE, ClusterProcess, run
 
 from dynamo_bench.harness.releases import build_python_command, extract_release
@@ -16,7 +17,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 @pytest.mark.parametrize("nodes", ["current", "released"])
 async def test_each_reads_and_increments_what_the_other_wrote(tmp_path: Path, nodes: str) -> None:
-    old = build_python_command(extract_release("40745a7", tmp_path, Path(__file__).parents[2]))
+    old = build_python_command(extract_release(RELEASE, tmp_path, Path(__file__).parents[2]))
     workers = {"old1": old, "new1": (sys.executable,), "old2": old, "new2": (sys.executable,)}
     command = SMALL_NODE if nodes == "current" else (*old, "-m", "dynamo_node")
     async with ClusterProcess(tmp_path / "data", 1, command=command) as cluster:

@@ -1,6 +1,6 @@
-"""Upgrade a cluster from each release, node by node, under load (`make test-upgrade`).
+"""Upgrade a cluster from the last release, node by node, under load (`make test-upgrade`).
 
-The releases are taken from git history, so this test needs a full clone.
+The release is taken from git history, so this test needs a full clone.
 """
 
 import asyncio
@@ -16,17 +16,13 @@ import pytest
 import yaml
 from drivers.ddb_backups import back_up, read_items, restore, set_recovery, wait_until_active
 from drivers.ddb_clients import create_client, create_table, wire
+from plugins.stages import RELEASE
 from processes import cluster_process
 from processes.cluster_process import Program, free_port, run, until
 from processes.gateway_process import GatewayProcess
-from processes.past_releases import RELEASES, ROOT, python_for
+from processes.past_releases import ROOT, python_for
 
-from dynamo.protocol import (
-    PROTOCOL_10,
-    PROTOCOL_11,
-    PROTOCOL_12,
-    PROTOCOL_MAX,
-)
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.transactions.storage.layout import name_items
 from dynamo_bench.harness.releases import extract_release
 from dynamo_bench.harness.stores import read_payloads
@@ -34,7 +30,6 @@ from dynamo_client import InvalidRequest, backups, connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.exclusive]
 
-WITH_REGIONS = [release for release, protocol in RELEASES.items() if protocol >= PROTOCOL_11]
 NODES, US_NODES = ("n1", "n2", "n3"), ("us1", "us2", "us3")
 PLACEMENTS = {"cart": "eu:3,us:3", "document": "eu:3,us:3", "ledger": "eu:2,us:2"}
 ROUNDS_PER_STEP, MISSED = 10, 20
@@ -45,8 +40,8 @@ STEP_S, LIFE_S = 120, 900
 class MixedCluster:
     """Three nodes, DynamoDB gateways and load clients, each on the old or the new release."""
 
-    def __init__(self, directory, old_protocol):
-        self.directory, self.old_protocol = directory, old_protocol
+    def __init__(self, directory):
+        self.directory = directory
         self.python = {"old": python_for(directory / "release"), "new": python_for(ROOT)}
         self.port = free_port(len(NODES) + 1)  # The last node may have a second worker.
         self.seeds = ",".join(f"127.0.0.1:{self.port + i}" for i in range(len(NODES)))
@@ -159,21 +154,19 @@ class MixedCluster:
         return done.status, json.loads("\n".join(done.out))
 
     async def write_while_stopped(self, name, gateway_url):
-        """Make an old node miss MISSED strong items, and DynamoDB items if there is a gateway.
+        """Make an old node miss MISSED strong items and DynamoDB items.
 
         Return the ids of their tables. No client reads the items afterwards.
         """
-        gateway, tables = gateway_url and create_client(gateway_url), ["missed"]
+        gateway, tables = create_client(gateway_url), ["missed"]
         async with connect(self.seeds, timeout_ms=10_000) as db:
             await db.create_table("missed", conflict_rule="strong")
-            if gateway:
-                table = await asyncio.to_thread(create_table, gateway)
-                tables.append(name_items(table))
+            table = await asyncio.to_thread(create_table, gateway)
+            tables.append(name_items(table))
             await self.stop(name)
             for key in map(str, range(MISSED)):
                 await db.strong("missed").put(key, key)
-                if gateway:
-                    await asyncio.to_thread(gateway.put_item, TableName=table, Item=wire(pk=key))
+                await asyncio.to_thread(gateway.put_item, TableName=table, Item=wire(pk=key))
             ids = [(await db.tables())[each]["id"] for each in tables]
         await self.start(name, "old")
         await self.wait_for_progress()
@@ -192,11 +185,11 @@ class MixedCluster:
         return {node["active"] for node in report["nodes"].values()}
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=[RELEASE])
 async def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(cluster_process, "LIFE_S", LIFE_S)
     extract_release(request.param, tmp_path, ROOT)
-    mixed = MixedCluster(tmp_path, RELEASES[request.param])
+    mixed = MixedCluster(tmp_path)
     yield mixed
     for programs in (mixed.loads, mixed.archivers, mixed.gateways, mixed.nodes):
         for program in programs.values():
@@ -207,46 +200,30 @@ async def cluster(request, tmp_path, monkeypatch):
 
 async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster):
     await cluster.bootstrap()
-    has_transactions = cluster.old_protocol >= PROTOCOL_10
-    needs_finalize = cluster.old_protocol < PROTOCOL_MAX
-    gateway_urls = await cluster.start_transactions("old", "new") if has_transactions else [None]
+    gateway_urls = await cluster.start_transactions("old", "new")
     missed = await cluster.write_while_stopped("n3", gateway_urls[0])
     for name in NODES[:2]:
         await cluster.restart(name, "new")
-    stored = await cluster.count_stored("n3", missed)
-    if cluster.old_protocol < PROTOCOL_12:  # Later releases fetch the items themselves.
-        assert stored == [0] * len(missed)
-    await cluster.start("n3", "new")
-    await cluster.wait_for_progress()
+    await cluster.restart("n3", "new")
     assert (await cluster.dynamo("table", "create", "added"))[0] == 0
-    assert await cluster.active_versions() == {cluster.old_protocol}
+    assert await cluster.active_versions() == {PROTOCOL_MIN}
 
     await cluster.restart("n2", "old")
-    if needs_finalize:
-        status, refusal = await cluster.dynamo("upgrade", "finalize")
-        assert status == 1
-        assert "n2" in refusal["reason"]
-    else:
-        assert (await cluster.dynamo("upgrade", "status"))[1]["finalized"]
+    status, refusal = await cluster.dynamo("upgrade", "finalize")
+    assert status == 1
+    assert "n2" in refusal["reason"]
     for node in cluster.nodes.values():
         assert "protocol violation" not in node.all_output()
 
     await cluster.restart("n2", "new")
     assert await cluster.dynamo("upgrade", "finalize") == (0, {"finalized": True})
-    if not has_transactions:
-        await cluster.start_transactions("new")
     await cluster.restart("n1", "new")
     assert await cluster.active_versions() == {PROTOCOL_MAX}
     assert (await cluster.dynamo("put", "added", "key", "value", release="old"))[0] == 0
 
-    # A rollback after finalize harms nothing: the old release refuses the data, or can use it.
-    if needs_finalize:
-        newer_data = f"the data is in format|uses protocol {PROTOCOL_MAX}"
-        with pytest.raises(AssertionError, match=newer_data):
-            await cluster.restart("n3", "old")
-    else:
+    # A rollback after finalize harms nothing: the old release refuses the data.
+    with pytest.raises(AssertionError, match=f"uses protocol {PROTOCOL_MAX}"):
         await cluster.restart("n3", "old")
-        await cluster.stop("n3")
     await cluster.start("n3", "new")
     await cluster.wait_for_progress()
     assert '"partitions_missing": 0' in cluster.nodes["n3"].all_output(), "the node kept its data"
@@ -258,29 +235,12 @@ async def test_upgrade_roll_back_and_finalize_without_a_failed_operation(cluster
         if name != "n3":
             await cluster.start(name, "new")
 
-    if needs_finalize:  # Without that data, an old node is refused by its peers.
-        await cluster.start("n3", "old", "--data", "data/n3-empty")
-        _, report = await cluster.dynamo("status")
-        assert report["nodes"]["n1"]["peers"]["n3"] == "down"
+    # Without that data, an old node is refused by its peers.
+    await cluster.start("n3", "old", "--data", "data/n3-empty")
+    _, report = await cluster.dynamo("status")
+    assert report["nodes"]["n1"]["peers"]["n3"] == "down"
 
 
-@pytest.mark.parametrize("cluster", ["1f54060"], indirect=True)
-async def test_an_upgraded_cluster_gains_regions_without_a_failed_operation(cluster):
-    await cluster.bootstrap()
-    await cluster.start_transactions("old", "new")
-    for name in NODES:
-        await cluster.restart(name, "new")
-    status, refusal = await cluster.dynamo("region", "init", "eu")
-    assert (status, "upgrade finalize" in str(refusal)) == (2, True)
-    assert (await cluster.dynamo("upgrade", "finalize"))[0] == 0
-    assert (await cluster.dynamo("region", "init", "eu"))[1]["regions"] == ["eu"]
-    await cluster.wait_for_progress()
-    await cluster.restart("n1", "new")
-    await cluster.add_second_region("new")
-    await cluster.stop_loads()
-
-
-@pytest.mark.parametrize("cluster", WITH_REGIONS, indirect=True)
 async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     cluster.options["n3"] = ("--workers", "2")
     cluster.options["gateway"] = ("--backup-location", str(cluster.directory / "backups"))
@@ -303,7 +263,7 @@ async def test_regions_workers_and_backups_go_on_through_an_upgrade(cluster):
     await cluster.restart("n3", "old")
     await cluster.restart("n3", "new")
     assert "n3+1" in (await cluster.dynamo("status"))[1]["nodes"]
-    assert await cluster.active_versions() == {cluster.old_protocol}
+    assert await cluster.active_versions() == {PROTOCOL_MIN}
     assert await cluster.dynamo("upgrade", "finalize") == (0, {"finalized": True})
     times["new"] = await write_and_archive(cluster, "new")
     await cluster.stop_loads()

@@ -86,7 +86,7 @@ drills:
 test-external: $(INSTALLED)
 	@$(TIMED) $(BIN)/pytest -q -m external
 
-# Upgrade a cluster from each release under load; needs the git history.
+# Upgrade a cluster from the last release under load; needs the git history.
 test-upgrade: $(INSTALLED)
 	$(BIN)/pytest -q -s tests/upgrade
 

@@ -43,7 +43,7 @@ async def preview_force(
     down = tuple(sorted({*topology.members} - up))
     command = ForceChange(tuple(map(NodeId, lost)), listed, down)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
-    rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
+    rewinder = Rewinder(wall_ms=0, draw_id_gap=int)
     plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
     effects = list_effects(topology, plan.topology)
     notes = describe_effects(effects)

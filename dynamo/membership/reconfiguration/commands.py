@@ -55,14 +55,6 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
-from dynamo.protocol import (
-    V_BULK_HANDOVER,
-    V_CONTINUATIONS,
-    V_MEMBER_LISTS,
-    V_REGIONS,
-    V_RESIZE,
-    V_WORKERS,
-)
 
 
 class CommandContext(NamedTuple):
@@ -97,7 +89,7 @@ class CommandContext(NamedTuple):
 
     @property
     def rewinder(self) -> Rewinder:
-        return Rewinder(self.protocol, self.wall_ms, self.draw_id_gap)
+        return Rewinder(self.wall_ms, self.draw_id_gap)
 
 
 class Postponed(NamedTuple):
@@ -129,10 +121,6 @@ def _plan_any(command: EpochCommand, epoch: int, context: CommandContext) -> Top
     if isinstance(command, RegionCommand):
         return _clear_region(command, context) or _plan_regions(command, context)
     if isinstance(command, SetMembers):
-        if context.protocol < V_MEMBER_LISTS:
-            raise InvalidRequest(
-                "a list of members needs protocol 16; run `dynamo upgrade finalize` first"
-            )
         check_removals(command, context.topology.target or context.topology.ring)
     if context.is_gathering and is_automatic_join(command, context.candidates):
         return Postponed("waiting for other new nodes, to add them in one change", None)
@@ -161,7 +149,7 @@ def _plan_schema(
         planned = plan_restore_command(
             command, topology, limits, context.rewinder, was_closed=context.was_closed
         )
-    return as_continuation(context.topology, planned) if protocol >= V_CONTINUATIONS else planned
+    return as_continuation(context.topology, planned)
 
 
 def _check_epoch(epoch: int, topology: Topology) -> None:
@@ -201,8 +189,6 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
     if topology.is_resizing and not is_cancel:
         topology, change = _interrupt_resize(topology), None
     down = {*topology.members}.difference(context.up, [context.me.node])
-    if context.protocol < V_BULK_HANDOVER:  # Earlier releases end a bulk change without a handover.
-        down = set()
     planned = plan_member_command(
         command, topology, change, context.addresses, down, context.candidates
     )
@@ -212,8 +198,6 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
         # The old members stay, but the new owners of the endangered partitions keep their places.
         planned = retarget_change(topology, topology.ring, "keep the members")
     planned = _protect_copies(planned, context)
-    if planned.has_workers and context.protocol < V_WORKERS:
-        raise InvalidRequest("workers need protocol 11; run `dynamo upgrade finalize` first")
     # The rest of a frame is for tables that are created later.
     if planned.has_workers and len(planned.encoded()) > 0.9 * context.limits.frame_bytes_max:
         raise InvalidRequest(
@@ -246,8 +230,6 @@ def _protect_copies(planned: Topology, context: CommandContext) -> Topology:
 
 def _plan_regions(command: RegionCommand, context: CommandContext) -> Topology:
     topology, me = context.topology, context.me.node
-    if context.protocol < V_REGIONS:
-        raise InvalidRequest("regions need protocol 11; run `dynamo upgrade finalize` first")
     if topology.schema.version == 1 and isinstance(command, InitRegion):
         topology = topology._replace(schema=skip_ids(topology.schema, context.draw_id_gap()))
     if isinstance(command, EvictRegion):
@@ -294,7 +276,7 @@ def _interrupt_resize(topology: Topology) -> Topology:
 def _make_room(command: MemberCommand, context: CommandContext) -> Postponed | None:
     """Lower the system tables first, if only they keep the cluster from shrinking."""
     topology = context.topology
-    if context.protocol < V_RESIZE or not context.is_voter:
+    if not context.is_voter:
         return None
     if (holders := find_holders_after(command, topology)) is None:
         return None

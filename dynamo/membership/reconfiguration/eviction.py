@@ -43,7 +43,6 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.schema import Schema, revert_table
 from dynamo.model.types import NodeId
 from dynamo.model.workers import group_by_node
-from dynamo.protocol import V_CHANGE_OUTLIVES_EVICTION
 from dynamo.ring.joint import PENDING
 from dynamo.ring.regions import without_region
 
@@ -92,8 +91,7 @@ def plan_eviction(
     schema = abandon_impossible_moves(reset_targets(schema, changed), ring.count_holders())
     change += f"; lost: {', '.join(lost)}" if lost else ""
     is_recopying = bool(schema.resizes)
-    may_continue = rewinder.protocol >= V_CHANGE_OUTLIVES_EVICTION and not is_recopying
-    continues = bool(last_copies) and may_continue
+    continues = bool(last_copies) and not is_recopying
     discarded = [] if continues else sorted({at for each in last_copies for at in each.tables})
     losing = {table: table for table in discarded} | at_risk
     change += f"; may have lost writes: {', '.join(losing.values())}" if losing else ""

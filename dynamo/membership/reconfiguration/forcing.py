@@ -48,7 +48,6 @@ from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
-from dynamo.protocol import V_FORCE_VIEWS, V_PENDING_CHANGES
 from dynamo.ring.joint import leaving
 from dynamo.ring.ring import Move
 
@@ -74,11 +73,8 @@ def plan_force(
         up = {*topology.members}.difference(command.down)
     if change is not None and topology.is_changing_ring:
         forcing = _Forcing(change, proposer, {*up}, {*incomplete})
-        if rewinder.protocol >= V_FORCE_VIEWS:
-            lost = lost or forcing.choose_lost()
-            forced = forcing.plan(lost)
-        else:
-            forced = forcing.plan_unfinalized(lost, rewinder.protocol)
+        lost = lost or forcing.choose_lost()
+        forced = forcing.plan(lost)
     elif change is not None:
         forced = change.forced(lost, proposer).topology
     elif lost:
@@ -103,10 +99,13 @@ class _Forcing(NamedTuple):
         topology = self.change.topology
         ring, target = topology.ring, topology.target or topology.ring
         absent = {*leaving(ring, target), *leaving(target, ring)} - self.up - topology.lost
-        if absent and self.list_discarded(frozenset()):
-            return frozenset(absent)
-        self.require_safe_end(frozenset(), "wait for it, or name the lost members")
-        return frozenset()
+        copies = self.list_discarded(frozenset())
+        if copies and not absent:
+            raise InvalidRequest(
+                f"ending the change now would discard data that {', '.join(name_nodes(copies)[0])} "
+                "may not have handed over; wait for it, or name the lost members"
+            )
+        return frozenset(absent if copies else ())
 
     def plan(self, lost: frozenset[NodeId]) -> Topology:
         topology = self.change.topology
@@ -125,29 +124,10 @@ class _Forcing(NamedTuple):
             return self.end(lost)
         return self.remove((lost & receivers) - self.up, lost) or continued
 
-    def plan_unfinalized(self, lost: frozenset[NodeId], protocol: int) -> Topology:
-        """Choose as a member of an earlier release would, but refuse to discard data."""
-        topology = self.change.topology
-        can_finish = {move.node for move in _list_gains(topology)} <= self.up - lost
-        # Below protocol 13, a change that continued would wait for the lost members.
-        may_continue = bool(lost) and protocol >= V_PENDING_CHANGES
-        if may_continue and (can_finish or not _has_majority(topology, lost)):
-            return force_epoch(topology, lost, self.proposer)
-        if _has_majority(topology, lost):
-            self.require_safe_end(lost, "remove or replace the nodes that it needs")
-        return self.end(lost)
-
     def list_discarded(self, lost: frozenset[NodeId]) -> list[LastCopy]:
         """Return the reachable copies that ending the change now would discard."""
         topology, holding = self.change.topology, self.up - lost - self.incomplete
         return [*find_last_copies(topology, self.end(lost), topology.ring, holding)]
-
-    def require_safe_end(self, lost: frozenset[NodeId], remedy: str) -> None:
-        if copies := self.list_discarded(lost):
-            raise InvalidRequest(
-                f"ending the change now would discard data that {', '.join(name_nodes(copies)[0])} "
-                f"may not have handed over; {remedy}"
-            )
 
     def end(self, lost: frozenset[NodeId]) -> Topology:
         ended = self.change.forced(lost, self.proposer).topology

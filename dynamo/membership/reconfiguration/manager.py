@@ -52,7 +52,6 @@ from dynamo.membership.topology import FORCED_STEP, Topology, describe_change, w
 from dynamo.membership.upgrade import UpgradeManager
 from dynamo.messages.admin.codec import parse_command
 from dynamo.messages.admin.commands import FinalizeUpgrade
-from dynamo.messages.downgrade import drop_new_fields
 from dynamo.messages.events import Broadcast, Disconnect, Effect, Send, Source
 from dynamo.messages.membership import (
     ADMIN_RESPONSE,
@@ -73,20 +72,12 @@ from dynamo.messages.membership import (
     TopologyResponse,
     VoteLost,
 )
-from dynamo.messages.registry import Message
 from dynamo.model.majorities import is_majority
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
 from dynamo.protocol import (
     PROTOCOL_MAX,
-    V_BULK_HANDOVER,
-    V_CONTINUATIONS,
-    V_DISK_LOSS_REPORTS,
-    V_MEMBER_LISTS,
-    V_PENDING_CHANGES,
-    V_RESIZE,
-    V_RING_HISTORY,
 )
 from dynamo.ring.history import RingHistory
 
@@ -224,8 +215,6 @@ class ReconfigurationManager(Component):
 
     def knows_all_tables(self) -> bool:
         """Return whether no earlier incarnation can have stored a table of a later continuation."""
-        if any(version < V_CONTINUATIONS for version in self.upgrades.versions.links.values()):
-            return True
         is_joining = self._me.node not in self.topology.ring.names
         return self.was_join_confirmed if is_joining else self.is_epoch_confirmed
 
@@ -455,18 +444,18 @@ class ReconfigurationManager(Component):
             del self.watched_ms[table]
 
     def _advance_history(self, after: Topology) -> RingHistory:
-        before, has_handover = self._tracked, self.upgrades.versions.active >= V_BULK_HANDOVER
+        before = self._tracked
         first_epoch = before.copy_start.epoch if before.history else before.epoch
         return self.history.advance(
             before.rings,
             after.rings,
             before.schema.effective_tables(),
-            handover_epoch=first_epoch if has_handover else 0,
+            handover_epoch=first_epoch,
             down={*before.members} - self._up - {self._me.node},
         )
 
     def _add_history(self, planned: Topology) -> Topology:
-        if not planned.moved or self.upgrades.versions.active < V_RING_HISTORY:
+        if not planned.moved:
             return planned
         return planned._replace(history=self._advance_history(planned))
 
@@ -483,11 +472,9 @@ class ReconfigurationManager(Component):
             self._me.node, ProgressReport(self._durable_epoch, incarnation, lacking, hints, *flags)
         )
         others = tuple(sorted(self._up & {*self.topology.members} - {self._me.node}))
-        report: Message = EpochReport(
+        report = EpochReport(
             EPOCH_REPORT, self._durable_epoch, incarnation, _pack_partitions(lacking), hints, *flags
         )
-        if self.upgrades.versions.active < V_RING_HISTORY:
-            report = drop_new_fields(report)
         if self._change is not None:
             self._change.drop_outdated_reports(self.incarnations)
             self._change.expire_absent_leavers(self._up | {self._me.node}, now_ms)
@@ -501,9 +488,7 @@ class ReconfigurationManager(Component):
         if self._change is None or not self.waits_for_vote:
             return []
         self._wiped.add(self._me.node)
-        links = self.upgrades.versions.links
-        informed = [peer for peer in peers if links.get(peer, 0) >= V_DISK_LOSS_REPORTS]
-        return [Send(peer, VoteLost(VOTE_LOST)) for peer in informed]
+        return [Send(peer, VoteLost(VOTE_LOST)) for peer in peers]
 
     def _on_vote_lost(self, source: NodeId, message: VoteLost, now: Instant) -> list[Effect]:
         self._wiped.add(source)
@@ -555,15 +540,11 @@ class ReconfigurationManager(Component):
         elif self._transition is not None and self._transition.is_ready():
             schema = self.topology.schema.finish_transitions()
             topology = with_schema(self.topology, schema, "altered tables are in sync")
-        elif switch is not None and self._supports_pending():
+        elif switch is not None:
             topology = switch
         else:
             return []
         return self._propose(topology, now_ms)
-
-    def _supports_pending(self) -> bool:
-        """Earlier releases would copy and finalize in a pending epoch."""
-        return self.topology.is_pending or self.upgrades.versions.active >= V_PENDING_CHANGES
 
     def _is_first_voter(self) -> bool:
         reachable = self._up | {self._me.node}
@@ -572,11 +553,10 @@ class ReconfigurationManager(Component):
 
     def _may_resize(self) -> bool:
         """Return whether this node should start an automatic resize, and it could finish."""
-        is_supported = self.upgrades.versions.active >= V_RESIZE
         others = [node for node in self.topology.members if node != self._me.node]
         is_proposer = self.is_voter and self._is_first_voter()
         is_restoring = self.topology.schema.restores.of_cluster is not None
-        return is_supported and is_proposer and not is_restoring and all(map(self.holds, others))
+        return is_proposer and not is_restoring and all(map(self.holds, others))
 
     def _propose(self, topology: Topology | None, now_ms: float) -> list[Effect]:
         """Propose an epoch that no client waits for."""
@@ -598,8 +578,6 @@ class ReconfigurationManager(Component):
 
     def _on_announcement(self, source: Source, message: AnnounceNode, now: Instant) -> list[Effect]:
         verdict, text = "won", ""
-        if self.upgrades.versions.active < V_MEMBER_LISTS:  # Until then, nodes join one at a time.
-            message = message._replace(is_automatic=False)
         try:
             self._candidates.record(message, now.monotonic_ms)
         except InvalidRequest as error:
@@ -655,7 +633,7 @@ class ReconfigurationManager(Component):
         self._pending_commands[ticket] = (source, message.id)
         if plan.epoch >= self.topology.epoch + FORCED_STEP:
             return self._apply(self._epochs.force(ticket, plan))
-        if self._supports_pending() and not {*plan.members} <= {*self.topology.members}:
+        if not {*plan.members} <= {*self.topology.members}:
             plan = await_newcomers(plan, self._up | {self._me.node}, self.unresponsive)
         return self._apply(self._epochs.propose(ticket, plan, now_ms + PROPOSAL_MS, now_ms))
 

@@ -34,7 +34,6 @@ from dynamo.messages.admin.commands import (
 )
 from dynamo.model.restores import Restore, Restores
 from dynamo.model.schema import Schema
-from dynamo.protocol import V_CONTINUATIONS, V_INSTANT_REWINDS, V_RESTORE_EPOCHS, V_REWINDS
 from dynamo.ring.ring import Ring
 
 TABLE_RESTORES_MAX = 16
@@ -54,23 +53,14 @@ def plan_restore_command(
     was_closed: bool = False,
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest, or Unavailable if it may succeed later."""
-    protocol = rewinder.protocol
-    needed = V_RESTORE_EPOCHS
-    if isinstance(command, MarkRestored):
-        needed = V_INSTANT_REWINDS if command.is_one_instant else V_REWINDS
-    if protocol < needed:
-        raise InvalidRequest(
-            f"`{command.action}` needs protocol {needed}; run `dynamo upgrade finalize`"
-        )
-    is_of_table = isinstance(command, TableRestoreCommand)
-    if topology.is_changing_ring and not (is_of_table and protocol >= V_CONTINUATIONS):
+    if topology.is_changing_ring and not isinstance(command, TableRestoreCommand):
         reason = f"a membership change is under way ({topology.change}); retry when it has finished"
         raise Failure(Code.NOT_SERVING, reason).error()
     schema = _apply(command, topology, limits, rewinder.draw_id_gap())
     planned = with_schema(topology, schema, command.action)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
     if isinstance(command, MarkRestored):
-        is_known = was_closed and protocol >= V_INSTANT_REWINDS and _is_one_intact_store(topology)
+        is_known = was_closed and _is_one_intact_store(topology)
         return rewinder.rewind_cluster(planned, is_one_instant=is_known or command.is_one_instant)
     return _rewind(command, topology.schema, planned, rewinder)
 

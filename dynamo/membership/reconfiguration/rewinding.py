@@ -17,16 +17,14 @@ from dynamo.model.schema import Schema
 from dynamo.model.system_tables import CATALOG, ITEMS_PREFIX, SHARED, is_internal, map_visible_names
 from dynamo.model.table_config import TableConfig
 from dynamo.model.transactional_regions import holds_items
-from dynamo.protocol import V_REWINDS, V_TABLE_REWINDS
 
 ID_GAP_SHARE = 1024
 """A rewind skips only this share of a new cluster's gap, so that many leave enough ids."""
 
 
 class Rewinder(NamedTuple):
-    """Turns a planned epoch into a rewind. Below protocol 15 it changes nothing."""
+    """Turns a planned epoch into a rewind."""
 
-    protocol: int
     wall_ms: int
     draw_id_gap: Callable[[], int]
 
@@ -46,7 +44,7 @@ class Rewinder(NamedTuple):
             return planned
         schema = self._skip_lost_ids(planned.schema)
         affected = _add_dependents(schema, at_risk)
-        if len(affected) == len(schema.tables) or self.protocol < V_TABLE_REWINDS:
+        if len(affected) == len(schema.tables):
             return self.rewind_cluster(planned)
         rewinds = schema.rewinds.of_loss(
             self.wall_ms,
@@ -67,8 +65,6 @@ class Rewinder(NamedTuple):
         return skip_ids(schema, FORCED_STEP + self.draw_id_gap() // ID_GAP_SHARE)
 
     def _record(self, planned: Topology, schema: Schema, rewinds: Rewinds) -> Topology:
-        if self.protocol < V_REWINDS:
-            return planned
         schema = schema._replace(version=planned.epoch, copy_start=None, rewinds=rewinds)
         return planned._replace(schema=schema)
 

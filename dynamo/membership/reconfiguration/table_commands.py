@@ -39,15 +39,7 @@ from dynamo.model.system_tables import CATALOG, INDEX_PREFIX, ITEMS_PREFIX, is_i
 from dynamo.model.types import NodeId
 from dynamo.protocol import (
     PROTOCOL_MAX,
-    V_COMPRESSION,
-    V_CONTINUATIONS,
-    V_DROP_IN_CHANGE,
     V_FORMER_TTLS,
-    V_PARTIAL_READS,
-    V_RESIZE,
-    V_REVISIONS,
-    V_SHADOWED_TABLES,
-    V_TABLE_CODECS,
 )
 from dynamo.ring.ring import Ring
 
@@ -71,49 +63,35 @@ def plan_table_command(
         {"id": command.id} if isinstance(command, DropTable) else {**command.options}
     )
     if topology.is_changing_ring:
-        _check_during_change(command.action, options, topology, protocol)
+        _check_during_change(command.action, options, topology)
     _check_regions(name, options, topology.ring)
     if options.get("quorum") == "local":
         rules = [table.conflict_rule for table in topology.schema.tables if table.name == name]
         if "strong" in (*rules, options.get("conflict_rule")):
             raise InvalidRequest(f"{name}: {STRONG_IS_GLOBAL}")
     topology = topology._replace(schema=topology.schema._replace(slots=topology.ring.slots))
-    if options.get("compression", "none") != "none" and protocol < V_COMPRESSION:
-        raise InvalidRequest("compression needs protocol 10; run `dynamo upgrade finalize` first")
-    if options.get("codec") is not None:
-        if protocol < V_TABLE_CODECS:
-            raise InvalidRequest("codec needs protocol 12; run `dynamo upgrade finalize` first")
-        if is_internal(name):
-            raise InvalidRequest("transactional tables always use msgpack; omit codec")
-    if protocol < V_PARTIAL_READS:
-        if options.get("pr") is not None:
-            raise InvalidRequest("pr needs protocol 18; run `dynamo upgrade finalize` first")
-    elif isinstance(command, CreateTable):
+    if options.get("codec") is not None and is_internal(name):
+        raise InvalidRequest("transactional tables always use msgpack; omit codec")
+    if isinstance(command, CreateTable):
         options.setdefault("pr", DEFAULT_PR)
     if protocol < V_FORMER_TTLS:
         options.pop("former_ttls", None)  # a restore brings them
     if topology.ring.regions:
         schema = _apply_in_regions(command.action, name, options, topology, limits, receiver)
-    elif protocol >= V_RESIZE:
-        schema = _apply_with_system_tables(command.action, name, options, topology, limits)
     else:
-        schema = _apply(command.action, name, options, topology, limits)
-        if schema.resizes:
-            raise InvalidRequest(
-                f"changing the N of {name} needs protocol 11; run `dynamo upgrade finalize` first"
-            )
+        schema = _apply_with_system_tables(command.action, name, options, topology, limits)
     if isinstance(command, CreateTable):
         require_given_pr(schema.table(name), command.options)
     if isinstance(command, AlterTable) and "ttl" in options and protocol >= V_FORMER_TTLS:
         schema = schema.with_former_ttl(topology.schema.table(name), wall_ms)
-    if isinstance(command, DropTable) and protocol >= V_SHADOWED_TABLES:
+    if isinstance(command, DropTable):
         schema = schema.with_shadowed(name)
     if topology.is_changing_ring and isinstance(command, CreateTable):
         _check_target(schema.table(name), topology)
     planned = with_schema(topology, schema, f"{command.action} {name}")
     _require_votes(topology, planned)
     planned.ring.validate()  # peers disconnect a node that proposes an invalid ring
-    return as_revision(topology, planned) if protocol >= V_REVISIONS else planned
+    return as_revision(topology, planned)
 
 
 def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
@@ -130,11 +108,9 @@ def plan_undoing_moves(topology: Topology, limits: Limits) -> Topology | None:
     return with_schema(topology, schema, f"cancelled: move of {', '.join(names)}")
 
 
-def _check_during_change(action: str, options: Options, topology: Topology, protocol: int) -> None:
+def _check_during_change(action: str, options: Options, topology: Topology) -> None:
     """Raise Unavailable if a command must wait for the end of the ring change."""
     ring, target = topology.ring, topology.target or topology.ring
-    if protocol < (needed := V_DROP_IN_CHANGE if action == "drop table" else V_CONTINUATIONS):
-        raise _build_wait_error(topology, f"`{action}` must wait below protocol {needed}")
     if action == "alter table" and (fixed := [key for key in _QUORUM_OPTIONS if key in options]):
         raise _build_wait_error(topology, f"a table's {', '.join(fixed)} cannot be altered")
     if _fits(options, target) and not _fits(options, ring):

@@ -1,6 +1,6 @@
 """Combines the failure detector and gossip, which share one table of member states."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Sequence
 from math import inf
 from typing import Any
 
@@ -10,7 +10,7 @@ from dynamo.membership.swim.detector import FailureDetector
 from dynamo.membership.swim.gossip import Gossip
 from dynamo.membership.swim.member_state import ALIVE, MemberState, MemberStates, first_incarnation
 from dynamo.membership.swim.peer_health import PeerSignals, PeerView
-from dynamo.messages.events import Effect, Send, Source
+from dynamo.messages.events import Effect, Send
 from dynamo.messages.gossip import (
     CLOCK_HOLD,
     CLOCK_REQUEST,
@@ -30,7 +30,6 @@ from dynamo.model.clock_hold import HoldPeriod
 from dynamo.model.cluster_time import ClockReading, ClusterTime
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import V_CLOCK_HOLD, V_CLUSTER_TIME
 from dynamo.util.rng import SeededRng
 
 MS_PER_S = 1000
@@ -53,13 +52,14 @@ class SwimService(Component):
         metrics: Metrics,
         clocks: ClusterTime | None = None,
         round_trips: RoundTrips | None = None,
-        link_versions: Mapping[NodeId, int] | None = None,
+        linked: Container[NodeId] = (),
     ) -> None:
         """`seed` determines random choices and probe ids. `clocks` receives the peers'
-        wall-clock samples, and `round_trips` those of the distance."""
+        wall-clock samples, and `round_trips` those of the distance. The peers in `linked` are asked
+        for their clocks."""
         self._round_trips = round_trips or RoundTrips()
         self._clocks = clocks or ClusterTime()
-        self._link_versions = {} if link_versions is None else link_versions
+        self._linked = linked
         states, rng = MemberStates(members), SeededRng(seed)
         states.merge(me, MemberState(first_incarnation(boot_count), ALIVE))
         interval_ms = float(timing.probe_interval_ms)
@@ -96,8 +96,6 @@ class SwimService(Component):
             if node in up and node not in self._up:
                 self._up.add(node)
                 self._detector.linked(node, now_ms)
-                if self._clocks.source in ("unchecked", "disputed") and self._is_older(node):
-                    effects += self._gossip.push_to_all(now_ms, [node])  # the answer has its clock
         effects += self._detector.advance(now_ms)
         peers = self._detector.reachable()
         if self._leaving:
@@ -107,7 +105,7 @@ class SwimService(Component):
             peers = [n for n in peers if n not in remote or not self._gossip.is_awaiting(n)]
         for push in self._gossip.advance(now_ms, peers):
             effects.append(push)
-            if self._reports_clock(push.to):
+            if push.to in self._linked:
                 effects.append(Send(push.to, ClockRequest(CLOCK_REQUEST, int(now_ms))))
         return effects
 
@@ -122,7 +120,7 @@ class SwimService(Component):
     def compare_clocks(self, now: Instant) -> list[Effect]:
         """Ask every peer for its clock at once, because all may have been stepped together."""
         effects: list[Effect] = []
-        for peer in filter(self._reports_clock, sorted(self._up)):
+        for peer in sorted(node for node in self._up if node in self._linked):
             request = ClockRequest(CLOCK_REQUEST, int(now.monotonic_ms))
             effects += [*self._share_hold(peer, now), Send(peer, request)]
         return effects
@@ -171,12 +169,6 @@ class SwimService(Component):
             "clock": self._clocks.status(),
         }
 
-    def _is_older(self, peer: NodeId) -> bool:
-        return self._link_versions.get(peer, V_CLUSTER_TIME) < V_CLUSTER_TIME
-
-    def _reports_clock(self, peer: Source) -> bool:
-        return isinstance(peer, str) and self._link_versions.get(peer, 0) >= V_CLUSTER_TIME
-
     def _on_clock_request(self, source: NodeId, message: ClockRequest, now: Instant) -> list[Send]:
         reading = self._clocks.report(now)
         response = ClockResponse(CLOCK_RESPONSE, message.sent_ms, *reading)
@@ -188,7 +180,7 @@ class SwimService(Component):
         return sends
 
     def _share_hold(self, peer: NodeId, now: Instant) -> list[Send]:
-        if not self._clocks.hold or self._link_versions.get(peer, 0) < V_CLOCK_HOLD:
+        if not self._clocks.hold or peer not in self._linked:
             return []
         periods = tuple((each.until_ms, each.behind_ms) for each in self._clocks.hold)
         return [Send(peer, ClockHold(CLOCK_HOLD, self._clocks.report(now).clock_ms, periods))]
@@ -223,9 +215,6 @@ class SwimService(Component):
         result = self._gossip.handle(source, message, *now)
         if result.took_ms is not None and type(message) is GossipPull:
             self._detector.learn(source, result.took_ms)
-            if not self._reports_clock(source):  # an older node works with its own clock
-                reading = ClockReading(message.wall_ms, message.wall_ms, is_confirmed=False)
-                self._clocks.learn(source, reading, result.took_ms, now.monotonic_ms)
         for node, state in result.changed:
             self._detector.on_gossip(node, state, now.monotonic_ms)
         return result.effects

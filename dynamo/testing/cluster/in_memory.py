@@ -33,7 +33,7 @@ from dynamo.model.cluster_time import ClockReading
 from dynamo.model.keys import item_key
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import node_of
-from dynamo.protocol import PROTOCOL_MAX, V_CLUSTER_TIME
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.ring.hashing import partition_of, token_of
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.storage.port import Engine
@@ -127,7 +127,7 @@ class InMemoryCluster:
     def link(self, one: NodeId, other: NodeId, protocol: int = PROTOCOL_MAX) -> None:
         """Open a link and notify both ends."""
         self.links |= {(one, other), (other, one)}
-        ours, theirs = (self._report_clock(name, protocol) for name in (one, other))
+        ours, theirs = map(self._report_clock, (one, other))
         for name, peer, clock in (one, other, theirs), (other, one, ours):
             incarnation = self.cores[peer].kernel.state.identity.incarnation
             self.feed(name, PeerUp(peer, protocol, clock, incarnation))
@@ -135,13 +135,12 @@ class InMemoryCluster:
     def exchange_clocks(self) -> None:
         """Give each node a current reading of its linked peers' clocks, as gossip would soon."""
         for name, peer in sorted(self.links) * 2:  # the second round carries the settled times
-            reading, clock = self._report_clock(peer, PROTOCOL_MAX), self.cores[name].clock
-            assert reading is not None, "this protocol reports clocks"
+            reading, clock = self._report_clock(peer), self.cores[name].clock
             clock.learn(peer, reading, 0.0, clock.convert(self.now(name)).monotonic_ms)
 
-    def _report_clock(self, name: NodeId, protocol: int) -> ClockReading | None:
+    def _report_clock(self, name: NodeId) -> ClockReading:
         clock = self.cores[name].clock
-        return clock.report(clock.convert(self.now(name))) if protocol >= V_CLUSTER_TIME else None
+        return clock.report(clock.convert(self.now(name)))
 
     def link_all(self) -> None:
         """Open every missing link between running nodes."""

@@ -95,7 +95,8 @@ class Links:
         self._reconnecting.clear()
         owner.handshake.record_boots([hellos[peer] for peer in links])
         state = owner.core.kernel.state
-        state.versions.active = PROTOCOL_MAX  # saves a second message on each link
+        upgrades = owner.core.reconfiguration.upgrades
+        upgrades.stored = state.versions.active = PROTOCOL_MAX  # saves a message on each link
         owner.store.engine.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MAX)
         for peer, connection in links.items():
             self._register(connection, connection.names.index(owner.name), peer)

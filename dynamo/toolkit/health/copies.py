@@ -132,7 +132,7 @@ def check_copies(cluster: ClusterReport) -> Iterator[Finding]:
             problem = f"{node} has yet to receive {format_count(hints, 'hint')}"
             yield Finding("warning", problem, f"`dynamo hints` shows them. {_MEANWHILE}", node)
         uptime_s = (cluster.nodes[node].host or HostFacts()).uptime_s
-        ages_s = [group.measure_unswept_s(uptime_s) for group in status.copies or ()]
+        ages_s = [group.measure_unswept_s(uptime_s) for group in status.copies]
         if (age_s := max(ages_s, default=0.0)) > SWEEP_LATE_S:
             yield Finding(
                 "warning",

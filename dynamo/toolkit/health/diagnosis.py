@@ -41,10 +41,6 @@ def _has_vitals(node: NodeReport) -> bool:
     return node.vitals is not None
 
 
-def _has_copies(node: NodeReport) -> bool:
-    return node.status.copies is not None
-
-
 def _has_backlogs(node: NodeReport) -> bool:
     return node.diagnostics.backlogs is not None
 
@@ -62,7 +58,7 @@ CHECKS: dict[str, Check] = {
     "backups": Check(archives.check_archives, _has_status),
     "quorums": Check(availability.check_quorums),
     "replication": Check(availability.check_replication, _has_host),
-    "copies": Check(copies.check_copies, _has_copies),
+    "copies": Check(copies.check_copies, _has_status),
     "redundancy": Check(redundancy.check_redundancy),
     "clocks": Check(hosts.check_clocks, _has_status),
     "limits": Check(hosts.check_limits, _has_host),

@@ -128,7 +128,7 @@ class ClusterReport(NamedTuple):
     def list_copy_groups(self) -> Iterator[tuple[str, CopyGroup]]:
         """Yield the groups of tables of each member that reports them."""
         for name, status in self.statuses():
-            yield from ((name, group) for group in status.copies or ())
+            yield from ((name, group) for group in status.copies)
 
     def find_unconfirmed(self, ignored: Collection[str] = ()) -> dict[str, dict[str, int]]:
         """Return, by stored table and member, one bit for each partition that may lack writes.

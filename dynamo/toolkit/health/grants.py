@@ -35,8 +35,7 @@ def check_grants(cluster: ClusterReport) -> Iterator[Finding]:
             "warning",
             "Roles with grants on internal `tx` tables can break other users' transactions: "
             f"{', '.join(roles[:ROLES_SHOWN])}{more}",
-            "Finalize the upgrade, upgrade these roles' clients from 0.2.0, "
-            "then run `dynamo role convert`.",
+            "Run `dynamo role convert`.",
         )
     names = {table.name for table in cluster.tables}
     for name in sorted(name for name in names if ITEMS_PREFIX + name in names):

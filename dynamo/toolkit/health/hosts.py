@@ -210,13 +210,6 @@ def check_versions(cluster: ClusterReport) -> Iterator[Finding]:
             f"The members run different releases: {groups}",
             "Upgrade the older nodes one at a time, then run `dynamo upgrade finalize`.",
         )
-    elif versions and not any(cluster.vitals()):
-        yield Finding(
-            "warning",
-            f"The members run {next(iter(by_release))}, which does not report hung disks, pauses "
-            "or packet loss",
-            "Upgrade the nodes one at a time.",
-        )
     elif versions and max(each.active for each in versions) < versions[0].supported:
         yield Finding(
             "note",

@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator, Mapping
 from dynamo.config import TableConfig
 from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes, node_of
-from dynamo.protocol import V_HINT_HANDOVER
 from dynamo.ring.joint import Rings, leaving
 from dynamo.ring.quorums import count_needed
 from dynamo.toolkit.health.findings import Finding
@@ -38,18 +37,12 @@ def _check_leaver(
         others = [node for node in neighbours if node_of(node) != node_of(owner)]
         needed = min(w, max(count_nodes(others), 1))
         able = count_nodes({*others}.difference(down, full))
-        if status.protocol.supported < V_HINT_HANDOVER:
-            reason = "its release cannot hand them over"
-            remedy = f"upgrade {node_of(leaver)}"
-        elif able < needed:
-            reason = f"only {able} of the {needed} nodes needed can take them"
-            remedy = "restore the nodes that are down or full"
-        else:
+        if able >= needed:
             continue
         yield Finding(
             "warning",
             f"{node_of(leaver)} may be unable to leave, because it has hints for {node_of(owner)} "
-            f"and {reason}",
-            f"Start or replace {node_of(owner)}, or {remedy}.",
+            f"and only {able} of the {needed} nodes needed can take them",
+            f"Start or replace {node_of(owner)}, or restore the nodes that are down or full.",
             node_of(leaver),
         )

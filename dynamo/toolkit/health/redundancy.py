@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from dynamo.config import TableConfig
 from dynamo.model.placements import Placement, count_owners
 from dynamo.model.system_tables import SHARED
-from dynamo.protocol import V_RESIZE
 from dynamo.ring.hosts import Location
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.loss_summary import format_names, name_tables
@@ -54,7 +53,6 @@ def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterato
             return table.n  # `check_regions` judges these
         return min(N_RECOMMENDED, holders, *(by_region.get(at, 0) for at, _ in table.regions))
 
-    is_finalized = all(status.protocol.active >= V_RESIZE for _, status in cluster.statuses())
     groups: dict[tuple[int, int, bool, bool], list[str]] = {}
     for name, items, _ in tables:
         if items.n < (wanted := recommend_n(items)) and name not in SHARED:
@@ -63,12 +61,11 @@ def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterato
     for (n, wanted, is_strong, is_shipped), names in sorted(groups.items()):
         settings = f"n={wanted}" if is_strong else f"n={wanted} r=2 w=2"
         command = f"`dynamo table alter {names[0] if len(names) == 1 else 'NAME'} {settings}`"
-        first = "`dynamo upgrade finalize`, then " if is_strong and not is_finalized else ""
         yield Finding(
             "warning",
             f"N is {n} for {name_tables(names)}, although {holders} nodes hold data: "
             + ("one lost disk loses writes" if is_shipped and n == 1 else _describe_risk(n)),
-            f"Run {first}{command}{'' if len(names) == 1 else ' for each'}.",
+            f"Run {command}{'' if len(names) == 1 else ' for each'}.",
         )
     low = [
         table for table in cluster.tables if table.name in SHARED and table.n < recommend_n(table)
@@ -91,9 +88,7 @@ def _check_sizes(cluster: ClusterReport, tables: Sequence[UserTable]) -> Iterato
             f"N is {n} for {format_names(names)}, needed by {users}, although {holders} nodes "
             f"hold data: {_describe_risk(n)}",
             "The nodes raise this N automatically. Keep them all running; `dynamo transfers` "
-            "shows the progress."
-            if is_finalized
-            else "Run `dynamo upgrade finalize`; the nodes then raise this N automatically.",
+            "shows the progress.",
         )
 
 

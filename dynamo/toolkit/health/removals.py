@@ -10,7 +10,6 @@ under way may have removed a healthy node, which can join again.
 from collections.abc import Collection, Iterator, Sequence
 
 from dynamo.model.placements import count_owners
-from dynamo.protocol import V_KEPT_LEAVERS
 from dynamo.ring.ring import Member, Ring
 from dynamo.toolkit.health.findings import ClusterReport, Finding
 from dynamo.toolkit.health.loss_summary import format_names
@@ -80,8 +79,6 @@ def _is_recopying(cluster: ClusterReport) -> bool:
 
 def _list_reserves(cluster: ClusterReport, target: Ring) -> list[Member]:
     """Return the reachable nodes that would hold no data: drained ones, then leaving ones."""
-    if any(status.protocol.supported < V_KEPT_LEAVERS for _, status in cluster.statuses()):
-        return []
     drained = [at for at in target.members if not at.weight]
     leavers = [at for at in cluster.rings.ring.members if at.node not in target.names]
     reachable = dict(cluster.statuses())

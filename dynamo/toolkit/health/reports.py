@@ -12,7 +12,7 @@ from msgspec import Struct
 from dynamo.errors import AccessDenied, Unavailable
 from dynamo.messages.diagnostics import DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE
 from dynamo.messages.kv import STATUS_REQUEST, STATUS_RESPONSE
-from dynamo.protocol import PROTOCOL_MIN, V_DIAGNOSTICS
+from dynamo.protocol import PROTOCOL_MIN
 
 Ask: TypeAlias = Callable[..., Awaitable[Any]]
 """`(request kind, response kind, *fields after the id)` to one member. Raises Unavailable."""
@@ -61,7 +61,7 @@ class PeerView(Struct, frozen=True):
 
 
 class ClockStatus(Struct, frozen=True):
-    """A node's cluster time (dynamo.model.cluster_time). Older releases report no `source`."""
+    """A node's cluster time (dynamo.model.cluster_time)."""
 
     source: str = ""
     ahead_ms: int = 0
@@ -91,8 +91,6 @@ class CopyGroup(Struct, frozen=True):
     partitions: int = 0
     unconfirmed: dict[str, tuple[int, ...]] = {}
     """By co-owner, the partitions in which the member may lack some of its writes."""
-    not_compared: tuple[str, ...] = ()
-    """The co-owners whose release cannot compare these tables."""
     compared_age_ms: int | None = None
     swept_age_ms: int | None = None
     unequal: dict[str, tuple[int, ...]] = {}
@@ -215,8 +213,7 @@ class NodeStatus(Struct, frozen=True):
     trees_growing: int = 0
     in_sync: dict[str, TreeCounts] = {}
     in_sync_age_ms: int = 0
-    copies: tuple[CopyGroup, ...] | None = None
-    """None in releases before 0.4.0."""
+    copies: tuple[CopyGroup, ...] = ()
     transfers: TransferCounts | None = None
     table_copy_paused: bool = False
     """Whether it lacks the disk space to copy a plain table whose N or regions are changing."""
@@ -239,7 +236,6 @@ class NodeStatus(Struct, frozen=True):
     archives: dict[str, ArchiveStatus] = {}
     trials: dict[str, TrialStatus] = {}
     store: StoreStatus | None = None
-    """None in releases before 0.4.0."""
     ancestors: tuple[str, ...] = ()
     """The cluster's oldest incarnations, which outlast the replacement of all its disks."""
     hottest: tuple[HotKey, ...] = ()
@@ -264,8 +260,7 @@ class NodeStatus(Struct, frozen=True):
     @property
     def compared_age_ms(self) -> int:
         """The longest time since a comparison. Beside a hot item, a match may never occur."""
-        ages_ms = [self.measure_uncompared_ms(group) for group in self.copies or ()]
-        return self.in_sync_age_ms if self.copies is None else max(ages_ms, default=0)
+        return max(map(self.measure_uncompared_ms, self.copies), default=0)
 
     def measure_uncompared_ms(self, group: CopyGroup) -> int:
         """Return the age of a group's oldest comparison, or of the epoch until the first."""
@@ -282,7 +277,7 @@ class RingSettings(Struct, frozen=True):
     weight: float = 1.0
     workers: int = 1
     overridden: tuple[str, ...] = ()
-    """The settings that a later commit has changed in the ring; absent before 0.10.0."""
+    """The settings that a later commit has changed in the ring."""
 
 
 class HostFacts(Struct, frozen=True):
@@ -319,15 +314,15 @@ class HostFacts(Struct, frozen=True):
     moved_peers: dict[str, str] = {}
     """The old and new host of each member that it has lately accepted on another one."""
     limits: dict[str, int] = {}
-    """The section `limits`; empty in releases before 0.5.0."""
+    """The section `limits`."""
     ring_settings: RingSettings | None = None
     cluster_id_digest: str = ""
     inactive_fast_paths: tuple[str, ...] = ()
-    """Keys of `fast_paths.FAST_PATHS`. These three are absent in releases before 0.8.0."""
+    """Keys of `fast_paths.FAST_PATHS`."""
     start_settings: dict[str, str] = {}
     """See `cluster_file.start_settings`."""
     former_members: tuple[str, ...] | None = None
-    """The nodes that it has seen leave. These two are absent in releases before 0.9.0."""
+    """The nodes that it has seen leave."""
 
 
 class TrafficSample(Struct, frozen=True, array_like=True):
@@ -423,7 +418,6 @@ class Diagnostics(Struct, frozen=True):
     """None unless the node maintains transactional tables."""
     vitals: Vitals | None = None
     backlogs: Backlogs | None = None
-    """None in releases before 0.5.0."""
 
 
 class NodeReport(NamedTuple):
@@ -441,23 +435,21 @@ class NodeReport(NamedTuple):
 
     @property
     def host(self) -> HostFacts | None:
-        """None if the member is unreachable or runs protocol 9."""
+        """None if the member is unreachable."""
         return self.diagnostics.host
 
     @property
     def vitals(self) -> Vitals | None:
-        """None if the member is unreachable or runs a release before 0.4.0."""
+        """None if the member is unreachable."""
         return self.diagnostics.vitals
 
 
 async def fetch_report(
     ask: Ask, address: str, samples: int = 0, with_delays: bool = False
 ) -> NodeReport:
-    """Request a member's status and, if its release has them, its diagnostics."""
+    """Request a member's status and diagnostics."""
     try:
         status = msgspec.convert((await ask(STATUS_REQUEST, STATUS_RESPONSE)).status, NodeStatus)
-        if status.protocol.supported < V_DIAGNOSTICS:
-            return NodeReport(address, status)
         response = await ask(DIAGNOSTICS_REQUEST, DIAGNOSTICS_RESPONSE, samples, with_delays)
         return NodeReport(address, status, msgspec.convert(response.report, Diagnostics))
     except Unavailable as error:

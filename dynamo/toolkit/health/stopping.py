@@ -20,7 +20,7 @@ class StopAssessment(NamedTuple):
     blockers: tuple[str, ...] = ()
     """What ends by itself, or once the cluster is repaired."""
     caveats: tuple[str, ...] = ()
-    """What no wait changes: tables that need every owner, and what could not be checked."""
+    """What no wait changes: tables that need every owner."""
 
     @property
     def verdict(self) -> Literal["safe", "caution", "unsafe"]:
@@ -54,17 +54,9 @@ def assess_stop(cluster: ClusterReport, node: str) -> StopAssessment:
     blockers += _find_cut_links(members, {*own, *impaired})
     blockers += _find_hints(members, own, impaired)
     blockers += _find_unconfirmed(cluster, own, impaired)
-    blockers += _find_unmatched(members, impaired)
     caveats = []
     if always:
         caveats.append(f"Even in a healthy cluster, it leaves no quorum for {_describe(always)}")
-    peers = [name for name, _ in cluster.statuses() if name != node]
-    if old := [name for name in peers if cluster.nodes[name].vitals is None]:
-        caveats.append(f"The release of {format_names(old)} does not report a sick node")
-    if old := sorted(
-        {node_of(at) for _, each in members.list_copy_groups() for at in each.not_compared}
-    ):
-        caveats.append(f"The release of {format_names(old)} cannot compare strong tables")
     return StopAssessment(tuple(blockers), tuple(caveats))
 
 
@@ -136,13 +128,3 @@ def _find_unconfirmed(
             lacking.setdefault(node, []).append(table.name)
     for name, names in sorted(lacking.items()):
         yield f"{name} may lack writes of {name_tables(names)}"
-
-
-def _find_unmatched(members: ClusterReport, impaired: dict[str, str]) -> Iterator[str]:
-    """A member of an older release tells only whether its trees have matched since its start."""
-    for name, status in members.statuses():
-        peers = [at for at, count in status.in_sync.items() if count.in_sync < count.trees]
-        if status.copies is not None or name in impaired:
-            continue
-        if peers := [at for at in peers if at not in impaired]:
-            yield f"{name} may lack copies: it has not matched {format_names(peers)} yet"

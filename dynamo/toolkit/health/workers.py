@@ -150,7 +150,7 @@ def _merge_statuses(statuses: Sequence[NodeStatus]) -> NodeStatus:
         for owner, count in status.hints.items():
             hints[node_of(owner)] += count
     in_sync = _group((node_of(peer), at) for each in statuses for peer, at in each.in_sync.items())
-    copies = tuple(group for status in statuses for group in status.copies or ())
+    copies = tuple(group for status in statuses for group in status.copies)
     regions = _group(entry for status in statuses for entry in status.regions.items())
     return replace(
         _combine(statuses, (*sums, *queues), ("in_sync_age_ms",)),
@@ -161,7 +161,7 @@ def _merge_statuses(statuses: Sequence[NodeStatus]) -> NodeStatus:
             ("full", "compacting", "warning"),
         ),
         hints=dict(hints),
-        copies=None if statuses[0].copies is None else copies,
+        copies=copies,
         in_sync={peer: _combine(counts, ("trees", "in_sync")) for peer, counts in in_sync.items()},
         transfers=_combine(transfers, ("copied", "of")) if transfers else None,
         hottest=tuple(key for status in statuses for key in status.hottest),

@@ -111,6 +111,15 @@ AllowUnauthenticated = Annotated[
         "who reaches a port can read and delete every table.",
     ),
 ]
+UpgradeWithout = Annotated[
+    str,
+    typer.Option(
+        metavar="NODE[,…]",
+        envvar="DYNAMO_NODE_UPGRADE_WITHOUT",
+        help="With data from before the last release: do not wait for these nodes, which cannot "
+        "start. They can return only on the new release.",
+    ),
+]
 
 Workers = Annotated[
     str | None,
@@ -288,6 +297,7 @@ def run(
     lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
     wait_for_commit: WaitForCommit = False,
     allow_unauthenticated: AllowUnauthenticated = False,
+    upgrade_without: UpgradeWithout = "",
 ) -> None:
     """Run one node in the foreground; SIGTERM drains and stops it."""
     formats: dict[str, LogFormat] = {"auto": "auto", "json": "json", "text": "text"}
@@ -331,7 +341,10 @@ def run(
         workers=count,
         allows_unauthenticated=allow_unauthenticated,
     )
-    serve_watched = partial(serve, liveness=find_timer(watchdog_s), file_config=cluster)
+    given_up = [each.strip() for each in upgrade_without.split(",") if each]
+    serve_watched = partial(
+        serve, liveness=find_timer(watchdog_s), file_config=cluster, upgrade_without=given_up
+    )
     if auto:
         how = AutoOptions(join or "", zone, host, region, wait_for_commit)
         check_options(how)

@@ -85,7 +85,6 @@ def render(config: ClusterConfig) -> str:
     tables = {table.name: _table_settings(table, table_defaults) for table in config.tables}
     security = _nested_settings(config.security)
     founding = config.founding_limits and _flow(_differences(config.founding_limits, Limits, {}))
-    # Older releases reject the key `security`, so an empty section is left out.
     return (_TEMPLATE + (_SECURITY if security else "")).format(
         first=config.nodes[0].name,
         name=_flow(config.name),

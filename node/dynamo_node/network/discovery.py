@@ -73,7 +73,7 @@ class Discovery:
         return self._node.handshake.explain_refusal(theirs, time.monotonic() * 1000)
 
     def _candidates(self, peer: NodeId) -> list[Address]:
-        # A protocol 9 node ignores `expects`: dialing it by mistake would replace its working link.
+        # The address of another linked member cannot be this peer's.
         taken = {
             address
             for member, address in self._node.core.members().items()

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Self
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.released_clients import choose_fingerprint
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
 from dynamo.wire import Callbacks, Hello, Link, LinkLimits, LinkSet, Message
@@ -86,8 +85,7 @@ class Relays:
     ) -> None:
         """Pass messages on until cancelled by the end of the client's link."""
         config = self._node.config
-        fingerprint = choose_fingerprint(self._node.core, client.version)
-        hello = Hello("client", name, fingerprint, version_max=client.version)
+        hello = Hello("client", name, config.fingerprint(), version_max=client.version)
         if client.their_hello is not None:
             hello = hello._replace(is_administrative=client.their_hello.is_administrative)
         hello = speak_for(hello, credentials, config.security)

@@ -44,7 +44,7 @@ class NodeGauges:
         )
         archives = status.get("archives", {}).values()
         typed, uptime_s = msgspec.convert(status, NodeStatus), time.monotonic() - self._started_s
-        groups = [(name, group) for group in typed.copies or () for name in group.tables]
+        groups = [(name, group) for group in typed.copies for name in group.tables]
         lags_s = read_lags_s(self._node, status)
         return NodeState(
             status["operations_in_flight"],

@@ -7,7 +7,6 @@ from dynamo.kernel.node_core import WAS_MEMBER
 from dynamo.membership.reconfiguration.candidates import ANNOUNCE_MS, EXPIRY_MS
 from dynamo.messages.admin.codec import encode_listed_node
 from dynamo.messages.membership import ANNOUNCE_NODE, AdminResponse, AnnounceNode
-from dynamo.protocol import V_MEMBER_LISTS
 from dynamo.util.addresses import format_address
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import ask, fetch_topology
@@ -49,6 +48,6 @@ class Announcer:
         config, tls = self._node.config, self._node.tls
         with suppress(CannotStart, TimeoutError, ValueError):  # the last for a malformed host name
             async with asyncio.timeout(ROUND_TIMEOUT_S):
-                response = await ask(seed, config, message, AdminResponse, tls, V_MEMBER_LISTS)
+                response = await ask(seed, config, message, AdminResponse, tls)
                 if response.epoch > self._topology.epoch:
                     self._topology = await fetch_topology(seed, config, tls)

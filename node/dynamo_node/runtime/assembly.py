@@ -5,7 +5,6 @@ stop:  reject new work ─▶ drain ─▶ close links ─▶ final checkpoint
 """
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -27,12 +26,13 @@ from dynamo.kernel.node_core import (
 )
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.messages.hello import Hello
 from dynamo.metrics import Metrics
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
 from dynamo.model.pr import with_default_pr
 from dynamo.model.types import NodeId
-from dynamo.protocol import V_COMPRESSION, V_SPLIT_STATES
+from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, boot, read_disk_state
 from dynamo.ring.hosts import assign_hosts
 from dynamo.ring.regions import plan_first_ring
@@ -43,7 +43,6 @@ from dynamo.storage.wal.recovery import Recovery
 from dynamo.toolkit.process import real_time as time
 from dynamo.toolkit.process.tasks import cancel_and_wait
 from dynamo.transactions.dynamodb import catalog_rules
-from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import LinkSet
 from dynamo.wire.frames import FRAME_BYTES_TARGET
 from dynamo.wire.limits import LinkLimits
@@ -63,9 +62,11 @@ from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.changed_settings import SettingsCheck
-from dynamo_node.runtime.directory import CannotStart, identify_host_boot, identify_place
+from dynamo_node.runtime.directory import identify_host_boot, identify_place
 from dynamo_node.runtime.engines import mark_suspect, open_store
+from dynamo_node.runtime.join import listen
 from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.older_store import is_below_floor, require_whole_cluster
 from dynamo_node.runtime.peering import keep_linked
 from dynamo_node.runtime.space_check import SpaceCheck
 from dynamo_node.runtime.status import LocalStatus, budget_of
@@ -94,6 +95,8 @@ class Origin(NamedTuple):
 
 OriginFinder = Callable[[bool], Awaitable[Origin]]
 """Takes whether the store has never held data."""
+FloorWaiter = Callable[[Engine, Topology], Awaitable[None]]
+"""Returns once a store below the floor may be raised to it (`older_store`)."""
 
 
 def build_initial_ring(config: ClusterConfig) -> Ring:
@@ -116,6 +119,7 @@ async def running_node(
     bootstrap: bool,
     engine: Engine | None = None,
     find_origin: OriginFinder | None = None,
+    wait_for_floor: FloorWaiter | None = None,
     has_small_log: bool = False,
     embed: Callable[[LinkSet], None] | None = None,
 ) -> AsyncIterator[Node]:
@@ -124,19 +128,23 @@ async def running_node(
     `engine` is an unopened engine to use instead of the node's directory. `find_origin` replaces
     cluster.yml as the source of the first topology. `has_small_log` is that of `open_store`. With
     `embed`, the node opens no port and no link to a peer, and passes its links to that function.
+    Without `wait_for_floor`, this process runs every node, so an older store opens at once.
     """
     me, metrics = config.node(name), Metrics()
     tls = NodeTls.load(config.security, name)
     key_file = config.security.encryption_key_file
     opener = partial(open_store, me, engine, key_file, has_small_log, is_pinned=embed is not None)
     check = SettingsCheck(config, name, tls, is_recorded=engine is None)
+    open_core = partial(
+        _open_core, config, me, bootstrap, opener, find_origin, wait_for_floor, check, metrics
+    )
     try:
-        opened = await _open_core(config, me, bootstrap, opener, find_origin, check, metrics)
+        opened = await open_core()
     except CorruptData as error:
         if engine is not None:
             raise
         mark_suspect(me, str(error))  # The node's own metadata is unreadable.
-        opened = await _open_core(config, me, bootstrap, opener, find_origin, check, metrics)
+        opened = await open_core()
     (store, this_boot, core, roster), config = opened, check.config
     store.follow_formats(partial(_select_formats, core))
     core.on_epoch = partial(_erase_vacated_tables, core, store, me.name)
@@ -202,24 +210,13 @@ async def running_node(
         await _drain(node, config.timing.drain_timeout_ms)
 
 
-async def listen(links: LinkSet, me: NodeConfig, tls: NodeTls | None) -> None:
-    """Listen on the node's native port. Raises CannotStart."""
-    try:
-        await links.listen(me.listens_at, me.ports()[0], tls.wrapper("native") if tls else None)
-    except OSError as error:
-        address = format_address(me.listens_at, me.ports()[0])
-        raise CannotStart(
-            f"{address} cannot be used for the native protocol: {_describe_error(error)}; "
-            "free the port or configure another"
-        ) from error
-
-
 async def _open_core(
     config: ClusterConfig,
     me: NodeConfig,
     bootstrap: bool,
     opener: Callable[[], tuple[Engine, Recovery]],
     find_origin: OriginFinder | None,
+    wait_for_floor: FloorWaiter | None,
     check: SettingsCheck,
     metrics: Metrics,
 ) -> tuple[Engine, Boot, NodeCore, str]:
@@ -237,7 +234,16 @@ async def _open_core(
         if is_founder and not seeds:
             running = None if roster else await check.fetch_running_topology(initial)
             initial = _with_new_tables(initial, running)
-        await check.run(store, initial, seeds, is_founder=is_founder)
+        topology = load_membership(store.get_meta, initial, founder=False).state.topology
+        is_older = is_below_floor(store, topology, me.name)
+        if is_older and wait_for_floor is not None:
+            await wait_for_floor(store, topology)
+        elif is_older:
+            require_whole_cluster(config, topology)
+        await check.run(store, topology, seeds, is_founder=is_founder)
+        if is_older:
+            store.put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_MIN, None)  # synced with the boot
+            log.info("data upgraded", protocol=PROTOCOL_MIN)
         this_boot, stored = _persist_boot(store, recovery, initial, me.name, bootstrap)
         identity = Identity(
             me.name,
@@ -277,8 +283,9 @@ def _with_new_tables(initial: Topology, running: Topology | None = None) -> Topo
 
 def _select_formats(core: NodeCore) -> ValueFormats:
     compressed = [table.id for table in core.config.tables if table.compression != "none"]
-    active = core.reconfiguration.upgrades.versions.active
-    return ValueFormats(active >= V_COMPRESSION, frozenset(compressed), active >= V_SPLIT_STATES)
+    return ValueFormats(
+        is_finalized=True, compressed_tables=frozenset(compressed), splits_states=True
+    )
 
 
 def _erase_vacated_tables(core: NodeCore, store: Engine, me: NodeId) -> None:
@@ -396,11 +403,6 @@ def _build_link_limits(
         connections_max=budget.clients,
         handshakes_max=budget.handshakes,
     )
-
-
-def _describe_error(error: OSError) -> str:
-    """Return the OS error text; asyncio's version repeats the address."""
-    return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error.strerror)
 
 
 async def _drain(node: Node, timeout_ms: int) -> None:

@@ -10,6 +10,7 @@ The rules are in `dynamo.membership.founding`. The reports travel in handshakes.
 
 import asyncio
 import secrets
+from collections.abc import Coroutine
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -29,9 +30,9 @@ from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, LinkSet
 from dynamo_node.network.loopback import describe_loopback_listener
 from dynamo_node.network.tls import NodeTls
-from dynamo_node.runtime.assembly import Origin, build_initial_ring, listen
+from dynamo_node.runtime.assembly import Origin, build_initial_ring
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.join import JOINING, ask, fetch_topology, greet, parse_address
+from dynamo_node.runtime.join import JOINING, ask, fetch_topology, greet, listen, parse_address
 from dynamo_node.runtime.node import Node
 
 POLL_S = 0.25
@@ -60,6 +61,22 @@ class AutoOptions(NamedTuple):
 
 class StoppedWhileWaiting(Exception):
     """The node was told to stop before it had found its cluster."""
+
+
+async def run_until_stopped[Result](
+    job: Coroutine[Any, Any, Result], stop: asyncio.Future[None]
+) -> Result:
+    """Return the job's result. Raises StoppedWhileWaiting if `stop` completes first."""
+    task = asyncio.create_task(job)
+    ends: list[asyncio.Future[Any]] = [task, stop]
+    try:
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    if task.cancelled():
+        raise StoppedWhileWaiting
+    return task.result()
 
 
 class AutoStart:
@@ -105,16 +122,7 @@ class AutoStart:
         )
         async with LinkSet(callbacks) as links:
             await listen(links, self._me, self._tls)
-            deciding = asyncio.create_task(self._decide(founding))
-            ends: list[asyncio.Future[Any]] = [deciding, self._stop]
-            try:
-                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                deciding.cancel()
-                await asyncio.wait([deciding])
-            if deciding.cancelled():
-                raise StoppedWhileWaiting
-            return deciding.result()
+            return await run_until_stopped(self._decide(founding), self._stop)
 
     async def join(self, node: Node) -> None:
         """Ask the members to add this node, until it is one. Others that wait join with it.

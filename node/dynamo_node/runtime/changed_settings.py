@@ -1,7 +1,7 @@
 """Compare a starting node's settings with its last start and its running peers.
 
-Invariants: once protocol 13 is active, a change of `limits` keeps the cluster's fingerprint. A node
-whose settings are those of its last start is never refused.
+Invariants: a change of `limits` keeps the cluster's fingerprint. A node whose settings are those of
+its last start is never refused.
 
 See design/security.md#changed-settings.
 """
@@ -18,12 +18,10 @@ import structlog
 
 from dynamo.config import ClusterConfig, ConfigError, Limits
 from dynamo.errors import TlsFailed
-from dynamo.kernel.node_core import load_membership
 from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
-from dynamo.membership.upgrade import ACTIVE_PROTOCOL
+from dynamo.membership.upgrade import load_protocol
 from dynamo.model.workers import index_of
-from dynamo.protocol import V_FOUNDING_LIMITS
 from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.storage.files import NO_ROOM
 from dynamo.storage.port import Engine
@@ -40,10 +38,17 @@ from dynamo_node.runtime.join import JOINING, fetch_topology, greet
 
 LAST_START = "settings.json"
 """In a node's directory, so that it outlasts a quarantine and `durability: memory`."""
+FIXED_FINGERPRINT_PROTOCOL = 13
+"""A store below this version has the fingerprint of the `limits` in cluster.yml."""
+
+
+def has_fixed_fingerprint(store: Engine) -> bool:
+    """Return whether a store's cluster keeps its fingerprint when `limits` changes."""
+    return load_protocol(store.get_meta) >= FIXED_FINGERPRINT_PROTOCOL
 
 
 def announce_settings(
-    ours: Hello, theirs: Hello | None, config: ClusterConfig, protocol: int
+    ours: Hello, theirs: Hello | None, config: ClusterConfig, stored_protocol: int
 ) -> Hello:
     """Add what a starting node needs to a running node's handshake."""
     if theirs is not None and theirs.role == "client":
@@ -53,9 +58,8 @@ def announce_settings(
             limits=astuple(config.limits),
             authorization=config.security.authorization,
             layout=describe_layout(config).compute_digest(),
+            active_protocol=stored_protocol,
         )
-    if protocol < V_FOUNDING_LIMITS:  # the starting node would adopt them, and break a rollback
-        return ours._replace(founding_limits=())
     return ours._replace(founding_limits=astuple(config.founding_limits or config.limits))
 
 
@@ -73,10 +77,9 @@ class SettingsCheck:
         self._is_recorded = is_recorded and not index_of(name)
 
     async def run(
-        self, store: Engine, initial: Topology, seeds: Sequence[str], *, is_founder: bool
+        self, store: Engine, topology: Topology, seeds: Sequence[str], *, is_founder: bool
     ) -> None:
         """Accept and record the settings. Raises ConfigError, or CannotStart because of peers."""
-        topology = load_membership(store.get_meta, initial, founder=False).state.topology
         if (stored := topology.ring.partitions) != self.config.partitions:
             problem = f"the data has {stored}, not {self.config.partitions}"
             raise ConfigError("cluster.partitions", f"{problem}, and {rollout.FIXED_PARTITIONS}")
@@ -84,9 +87,8 @@ class SettingsCheck:
             return
         recorded, is_empty = self._read_last(), store.get_meta(EPOCH_STATE) is None
         last = msgspec.structs.replace(recorded, layout=None) if recorded else None
-        # After a rollback, an earlier release would hash the limits of cluster.yml.
-        is_final = int(store.get_meta(ACTIVE_PROTOCOL) or 0) >= V_FOUNDING_LIMITS
-        if last and not is_founder and (is_final or last.limits == self.config.limits):
+        is_fixed = has_fixed_fingerprint(store)
+        if last and not is_founder and (is_fixed or last.limits == self.config.limits):
             self._adopt(last.founding_limits)
         # A node that has yet to rebuild may have met no peer, and have a wrong fingerprint.
         is_settled = last == self._describe() and not (is_empty or store.get_meta(MISSING))

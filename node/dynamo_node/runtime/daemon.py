@@ -2,8 +2,8 @@
 
 import asyncio
 import shlex
-from collections.abc import Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Callable, Collection, Coroutine
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -12,7 +12,9 @@ import structlog
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.kernel.node_core import WAS_MEMBER, RejoinRequired
 from dynamo.limits import count_required_clients
+from dynamo.membership.topology import Topology
 from dynamo.model.workers import index_of
+from dynamo.storage.port import Engine
 from dynamo.toolkit.cluster_file.start_settings import digest_settings
 from dynamo.toolkit.process.liveness import LivenessTimer
 from dynamo.toolkit.process.signals import stop_signal
@@ -25,10 +27,16 @@ from dynamo_node.network import descriptors
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.announcer import Announcer
 from dynamo_node.runtime.assembly import Origin, OriginFinder, running_node
-from dynamo_node.runtime.auto_start import AutoOptions, AutoStart, StoppedWhileWaiting
+from dynamo_node.runtime.auto_start import (
+    AutoOptions,
+    AutoStart,
+    StoppedWhileWaiting,
+    run_until_stopped,
+)
 from dynamo_node.runtime.directory import HasLeft
 from dynamo_node.runtime.join import fetch_topology
 from dynamo_node.runtime.node import Node
+from dynamo_node.runtime.older_store import FloorWait
 from dynamo_node.runtime.tuning import collect_garbage, tune_process
 from dynamo_node.workers.parent import Parent
 from dynamo_node.workers.supervision import NodeWorkers
@@ -56,6 +64,7 @@ async def serve(
     parent: Parent | None = None,
     liveness: LivenessTimer | None = None,
     file_config: ClusterConfig | None = None,
+    upgrade_without: Collection[str] = (),
 ) -> None:
     """Serve as node `name` until SIGTERM or Ctrl-C, then drain. Fatal node errors propagate.
 
@@ -63,7 +72,8 @@ async def serve(
     startup or shutdown if the node is no longer a member. With `auto` instead, a node without data
     founds the cluster, rebuilds or joins, as needed. With `parent`, `name` is a further worker.
     `liveness` is reset while the event loop runs and no worker is silent. `file_config` is
-    `config` before the command line's overrides.
+    `config` before the command line's overrides. A store below the floor does not wait for the
+    nodes in `upgrade_without`.
     """
     if liveness is not None:
         liveness.allow_startup()
@@ -81,13 +91,29 @@ async def serve(
     find_origin = parent.find_origin if parent else find_origin
     if liveness is not None and find_origin is not None:
         find_origin = partial(_find_patiently, liveness, find_origin)
+
+    async def wait_for_floor(store: Engine, topology: Topology) -> None:
+        if parent is not None:  # The first worker has waited.
+            return
+        listed = (auto.seeds if auto else join) or ""
+        seeds = [seed.strip() for seed in listed.split(",") if seed]
+        wait = FloorWait(config, name, store, topology, given_up=upgrade_without, seeds=seeds)
+        async with liveness.waiting_to_start() if liveness else nullcontext():
+            await run_until_stopped(wait.run(), stop)
+
     joins_by_itself = auto is not None and not auto.waits_for_commit
     must_be_member = join is None and parent is None
     async with AsyncExitStack() as stack:
         last = await stack.enter_async_context(AsyncExitStack())
         try:
             node = await stack.enter_async_context(
-                running_node(config, name, bootstrap=bootstrap, find_origin=find_origin)
+                running_node(
+                    config,
+                    name,
+                    bootstrap=bootstrap,
+                    find_origin=find_origin,
+                    wait_for_floor=wait_for_floor,
+                )
             )
         except StoppedWhileWaiting:
             return

@@ -5,6 +5,7 @@ The id and Q come from cluster.yml, and the members from any seed. The node then
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -16,7 +17,7 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.membership import TOPOLOGY_REQUEST, TopologyResponse
 from dynamo.messages.registry import parse
 from dynamo.model.types import NodeId
-from dynamo.protocol import PROTOCOL_MIN
+from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, Link, LinkSet, Message, reason_of
 from dynamo.wire.tls import Credentials
 from dynamo_node.network.tls import NodeTls
@@ -25,6 +26,8 @@ from dynamo_node.runtime.directory import CannotStart
 SEED_TIMEOUT_S = 5.0
 JOINING = "a node that joins"
 """The name in a starting node's handshake. A wire value: do not reword it."""
+JOINING_HELLO = Hello("client", JOINING, b"", is_administrative=True)
+"""It has no fingerprint, so that a mismatch is detected here and gets a more useful error."""
 
 
 def add_joining_node(
@@ -57,6 +60,23 @@ def parse_address(text: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+async def listen(links: LinkSet, me: NodeConfig, tls: NodeTls | None) -> None:
+    """Listen on the node's native port. Raises CannotStart."""
+    try:
+        await links.listen(me.listens_at, me.ports()[0], tls.wrapper("native") if tls else None)
+    except OSError as error:
+        address = format_address(me.listens_at, me.ports()[0])
+        raise CannotStart(
+            f"{address} cannot be used for the native protocol: {_describe_error(error)}; "
+            "free the port or configure another"
+        ) from error
+
+
+def _describe_error(error: OSError) -> str:
+    """Return the OS error text; asyncio's version repeats the address."""
+    return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error.strerror)
+
+
 async def fetch_topology(seeds: str, config: ClusterConfig, tls: NodeTls | None = None) -> Topology:
     """Return the topology from the first seed that responds. Raises CannotStart if none does."""
     failures = []
@@ -71,12 +91,14 @@ async def fetch_topology(seeds: str, config: ClusterConfig, tls: NodeTls | None 
     raise CannotStart("; ".join(failures))
 
 
-async def greet(seed: str, config: ClusterConfig | None, tls: NodeTls | None) -> Hello:
+async def greet(
+    seed: str, config: ClusterConfig | None, tls: NodeTls | None, hello: Hello = JOINING_HELLO
+) -> Hello:
     """Return the handshake of the node at HOST:PORT. Raises CannotStart.
 
     Without `config`, it may be of any cluster.
     """
-    async with _connect(seed, config, tls) as (link, _):
+    async with _connect(seed, config, tls, hello) as (link, _):
         assert link.their_hello is not None, "the link is open"
         return link.their_hello
 
@@ -87,12 +109,9 @@ async def ask[Response](
     request: Message,
     expected: type[Response],
     tls: NodeTls | Credentials | None,
-    protocol: int = PROTOCOL_MIN,
 ) -> Response:
     """Send one request to the node at HOST:PORT and return the response. Raises CannotStart."""
     async with _connect(seed, config, tls) as (link, received):
-        if link.version < protocol:
-            raise CannotStart(f"the node at {seed} lacks protocol {protocol}; upgrade it")
         link.send(request)
         raw = await received
         if isinstance(raw, str):
@@ -105,7 +124,10 @@ async def ask[Response](
 
 @asynccontextmanager
 async def _connect(
-    seed: str, config: ClusterConfig | None, tls: NodeTls | Credentials | None
+    seed: str,
+    config: ClusterConfig | None,
+    tls: NodeTls | Credentials | None,
+    hello: Hello = JOINING_HELLO,
 ) -> AsyncIterator[tuple[Link, asyncio.Future[Message | str]]]:
     """Yield a client link and a future of its first message, or of the reason why it closed."""
     host, port = parse_address(seed)
@@ -115,9 +137,8 @@ async def _connect(
         if not received.done():
             received.set_result(first)
 
-    # Send no fingerprint, so that a mismatch is detected here and gets a more useful error.
     callbacks = Callbacks(
-        lambda _: Hello("client", JOINING, b"", is_administrative=True),
+        lambda _: hello,
         on_open=lambda link, _: None,
         on_messages=lambda link, messages: receive(messages[0]),
         on_lost=lambda link, reason: receive(reason or "connection closed"),

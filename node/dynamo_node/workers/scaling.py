@@ -10,7 +10,6 @@ from dynamo.messages.admin.codec import build_request
 from dynamo.messages.admin.commands import SetWorkers
 from dynamo.messages.membership import AdminResponse
 from dynamo.model.workers import node_of
-from dynamo.protocol import V_TLS_NODE_NAMES, V_WORKERS
 from dynamo.ring.space import compute_headroom_bytes
 from dynamo.ring.workers import count_workers
 from dynamo.toolkit.process.ports import probe_port
@@ -68,25 +67,11 @@ class Scaling:
         others = [member for member in topology.members if node_of(member) != node.me]
         if absent := sorted({node_of(member) for member in others if not node.is_linked(member)}):
             return f"{', '.join(absent)} cannot be reached"
-        if node.core.reconfiguration.upgrades.versions.active < V_WORKERS:
-            return "the upgrade is not finalized; run `dynamo upgrade finalize`"
         if topology.is_joint or topology.schema.before:
             return "another change is under way"
         if topology.schema.restores.of_cluster is not None:
             return "a restore is under way"
-        if self.wanted > self._count() and (client := self._find_released_tls_client()):
-            return (
-                f"the client at {client} runs release 0.2.0, which takes this node's certificate "
-                "for its first worker only; upgrade it, or use a node certificate for `*`"
-            )
         return "" if node.is_serving() else "this node is rebuilding"
-
-    def _find_released_tls_client(self) -> str:
-        tls = self._node.tls
-        if tls is None or tls.credentials.is_for_any_node:
-            return ""
-        links = self._node.links().values()
-        return next((str(link.address) for link in links if link.version == V_TLS_NODE_NAMES), "")
 
     def _check_machine(self, used_bytes: int) -> str:
         """A change that cannot finish would leave the moving partitions with larger quorums."""

@@ -63,7 +63,7 @@ class MembershipCluster(InMemoryCluster):
         )
         super().__init__(config, validate=True)
         self.old_release = set(old_release)
-        """Nodes whose links negotiate the first release's protocol."""
+        """Nodes whose links negotiate the last release's protocol."""
         self.partitions = partitions
         self.held: dict[NodeId, list[Envelope]] = {}
         """Delayed messages, by receiver."""

@@ -8,7 +8,7 @@ import asyncio
 import os
 import socket
 from collections import deque
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from dynamo.encryption.errors import KeyUnavailable
@@ -133,7 +133,7 @@ class SharedAttachment(Lease):
         while True:
             try:
                 await self._follow()
-                await self._dialed.wait()  # Only a dial reveals the end of a node of release 0.5.
+                await self._dialed.wait()  # A node is started only for a client that needs one.
                 self._dialed.clear()
                 if self._has_left or self.pid != os.getpid():
                     return
@@ -186,11 +186,8 @@ class SharedAttachment(Lease):
 
     async def _try_joining(self) -> bool:
         """If another client's node fails to start, this one tries too, and raises that error."""
-        native = connect_to(self.directory / SOCKET)  # A node opens this one second.
-        with native or nullcontext():
-            if (connected := connect_to(self.directory / CONTROL_SOCKET)) is None:
-                # In release 0.5 one of the applications runs the node, without a control socket.
-                return await (_is_accepted(native) if native else self._start_node())
+        if (connected := connect_to(self.directory / CONTROL_SOCKET)) is None:
+            return await self._start_node()
         self._control = ControlConnection(connected)
         while (notice := await self._control.receive()) is not None:
             if notice["kind"] == control.READY:
@@ -243,13 +240,3 @@ class SharedAttachment(Lease):
 
     def _log(self, method: str, event: str, **fields: str) -> None:
         send_to_application(method, {"event": event, "data": str(self.directory), **fields})
-
-
-async def _is_accepted(connected: socket.socket) -> bool:
-    """A running node closes an empty connection. One that is never accepted is reset instead."""
-    with suppress(OSError):
-        connected.setblocking(False)
-        connected.shutdown(socket.SHUT_WR)
-        await asyncio.get_running_loop().sock_recv(connected, 1)
-        return True
-    return False

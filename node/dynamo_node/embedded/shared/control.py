@@ -3,7 +3,7 @@
 A client sends one line, its identity, and leaves by ending its half of the connection. The node
 then closes the other half: at once, or after unlocking the directory if it stops. Until then it
 sends notices, each a JSON object on a line. Releases meet here, so unknown notices are ignored.
-READY may carry the descriptors of the node's answers, which the kernel drops for an older client.
+READY may carry the descriptors of the node's answers.
 """
 
 import json

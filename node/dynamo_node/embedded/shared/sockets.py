@@ -18,7 +18,7 @@ from pathlib import Path
 SOCKET = "node.sock"
 """Carries the native protocol."""
 CONTROL_SOCKET = ".control.sock"
-"""Hidden, because release 0.5 refuses a new directory that has a file it does not know."""
+"""Carries a client's identity and the node's notices (`control`)."""
 ADDRESS_BYTES = 100
 """A socket's path has at most 107 bytes on Linux, and 103 on macOS."""
 DESCRIPTORS = Path("/proc/self/fd")

@@ -4,11 +4,11 @@ import pytest
 from clusters.membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.errors import CorruptData, IncompatiblePeer
-from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL
-from dynamo.messages.events import Disconnect, PeerUp
-from dynamo.messages.membership import FINALIZE_UPGRADE
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL, UNRECORDED_PROTOCOL
+from dynamo.messages.events import Disconnect, PeerUp, Received, Send
+from dynamo.messages.membership import FINALIZE_UPGRADE, ProtocolState
 from dynamo.model.types import Instant
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 
 
 def active_versions(cluster):
@@ -31,6 +31,36 @@ def test_new_cluster_needs_no_finalize():
 
 def test_cluster_bootstrapped_with_mixed_releases_stays_on_the_old_protocol():
     assert active_versions(MembershipCluster(old_release=(N2,))) == {PROTOCOL_MIN}
+
+
+@pytest.mark.parametrize(("started", "expected"), [(2, PROTOCOL_MIN), (3, PROTOCOL_MAX)])
+def test_a_majority_of_the_founders_starts_on_the_current_protocol(started, expected):
+    cluster = MembershipCluster(4)
+    for name in (N1, N2, N3, N4):
+        cluster.stop(name)
+        del cluster.stores[name]
+    for name in (N1, N2, N3)[:started]:
+        cluster.start(name)
+    cluster.settle()
+    assert active_versions(cluster) == {expected}
+
+
+def test_a_new_store_announces_no_version_and_shuns_a_cluster_below_the_floor():
+    cluster = MembershipCluster()
+    for name in (N1, N2, N3):
+        cluster.stop(name)
+    cluster.lose_disk(N1)
+    core, now = cluster.cores[N1], Instant(cluster.now_ms, 0)
+    sent = [
+        each.message for each in core.handle(PeerUp(N2, PROTOCOL_MIN), now) if type(each) is Send
+    ]
+    (state,) = [message for message in sent if type(message) is ProtocolState]
+    assert state.active == UNRECORDED_PROTOCOL
+    older = tuple(state._replace(active=PROTOCOL_MIN - 1))
+    (refusal,) = [
+        each for each in core.handle(Received(N2, [older]), now) if type(each) is Disconnect
+    ]
+    assert "dynamo upgrade finalize" in refusal.reason
 
 
 def test_only_finalize_activates_the_new_protocol():
@@ -111,18 +141,3 @@ def test_corrupt_bootstrap_version_does_not_prevent_a_start(monkeypatch):
     monkeypatch.setattr(cluster.stores[N1], "get_meta", get_corrupt_meta)
     cluster.start(N1)
     assert active_versions(cluster) == {PROTOCOL_MAX}
-
-
-def test_a_member_on_protocol_10_blocks_finalize_and_stays_connected():
-    cluster = upgraded_cluster(N1, N2, N3)
-    for node in (N1, N2, N3):
-        cluster.stores[node].put_meta(ACTIVE_PROTOCOL, b"%d" % PROTOCOL_10)
-        cluster.stop(node)
-        cluster.start(node)
-    cluster.settle()
-    cluster.stop(N3)
-    effects = cluster.cores[N1].handle(PeerUp(N3, PROTOCOL_10), Instant(cluster.now_ms, 0))
-    assert not [effect for effect in effects if isinstance(effect, Disconnect)]
-    answer = cluster.admin(N1, FINALIZE_UPGRADE)
-    assert (answer.verdict, "n3 supports only protocol 10" in answer.text) == ("refused", True)
-    assert active_versions(cluster) == {PROTOCOL_10}

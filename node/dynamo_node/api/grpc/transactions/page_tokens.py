@@ -1,6 +1,6 @@
 """Page tokens: the last row of a page, and a digest of the query or scan that it continues.
 
-Releases before 0.4.0 write no digest and skip it when they read, so a token works on any node.
+A token from before release 0.4.0 has no digest, and continues any selection.
 """
 
 from dynamo.errors import CannotDecode, InvalidRequest
