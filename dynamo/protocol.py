@@ -4,6 +4,8 @@ Gate a new message on the version negotiated for its link: `Link.version` in a c
 `CoordinatorState.versions.links` in the core. Gate a new disk format, and anything that every
 member must understand, on the cluster's active version, `CoordinatorState.protocol`. See
 design/membership.md#rolling-upgrades.
+
+A release raises the floor, and the gates at or below it are then deleted.
 """
 
 from dataclasses import dataclass, field
@@ -28,6 +30,12 @@ OLDEST_RELEASE: Final = "0.10.0"
 """The release that added PROTOCOL_MIN, for messages."""
 PROTOCOL_MAX: Final = PROTOCOL_19
 """The newest version that this code supports."""
+
+# Versions below the floor matter only to the reader of an older store.
+UNRECORDED_PROTOCOL: Final = 9
+"""The version of a store that has recorded none, as those of the first release."""
+FIXED_FINGERPRINT_PROTOCOL: Final = 13
+"""A store below this version has the fingerprint of the `limits` in cluster.yml."""
 
 # The version that added each feature. Compare a version with these names, never with a number.
 # Each comment says whose version decides: the link's, the cluster's, or both.

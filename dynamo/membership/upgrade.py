@@ -21,13 +21,17 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.types import Instant, NodeId
 from dynamo.model.workers import one_per_node
 from dynamo.ports import RecordStore
-from dynamo.protocol import OLDEST_RELEASE, PROTOCOL_MAX, PROTOCOL_MIN, ProtocolVersions
+from dynamo.protocol import (
+    OLDEST_RELEASE,
+    PROTOCOL_MAX,
+    PROTOCOL_MIN,
+    UNRECORDED_PROTOCOL,
+    ProtocolVersions,
+)
 
 ACTIVE_PROTOCOL = "active protocol"
 BOOTSTRAP_PROTOCOL = "bootstrap protocol"
 """Metadata names."""
-UNRECORDED_PROTOCOL = 9
-"""The version of a store without them: that of the first release, which stored none."""
 
 type ReadMeta = Callable[[str], bytes | None]
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MAX, UNRECORDED_PROTOCOL
 
 ROOTS = (".", "node", "client", "bench", "services", "protos")
 PACKAGES = (
@@ -428,7 +428,7 @@ def check_protocol_gates(source: SourceFile) -> Iterator[str]:
 
 def _is_version_number(node: ast.AST) -> bool:
     is_integer = isinstance(node, ast.Constant) and isinstance(node.value, int)
-    return is_integer and PROTOCOL_MIN <= node.value <= PROTOCOL_MAX + 1
+    return is_integer and UNRECORDED_PROTOCOL <= node.value <= PROTOCOL_MAX + 1
 
 
 RULES: tuple[Rule, ...] = (

@@ -44,19 +44,11 @@ def explain_layout_edits(edits: Sequence[str]) -> str:
     )
 
 
-def explain_other_fingerprint(last: StartSettings | None, new: StartSettings, peer: Hello) -> str:
+def explain_other_fingerprint(peer: Hello) -> str:
     """Return the setting that keeps a node from linking with a peer, and the remedy."""
-    if peer.founding_limits:
-        return (
-            f"cluster.founding_limits: {peer.name} was founded with others, or is of another "
-            "cluster. Remove the setting, and check that node's address"
-        )
-    before = vars(last.limits if last else Limits())
-    changed = [f"limits.{at}" for at, value in vars(new.limits).items() if value != before[at]]
     return (
-        f"{', '.join(changed) or 'limits'}: {peer.name} has other limits, which cannot change "
-        "during an upgrade. Restore the previous values, upgrade every node, run "
-        "`dynamo upgrade finalize`, and then change them"
+        f"cluster.founding_limits: {peer.name} was founded with others, or is of another "
+        "cluster. Remove the setting, and check that node's address"
     )
 
 

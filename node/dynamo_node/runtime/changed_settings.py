@@ -22,6 +22,7 @@ from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import load_protocol
 from dynamo.model.workers import index_of
+from dynamo.protocol import FIXED_FINGERPRINT_PROTOCOL
 from dynamo.repair.recovery.rebuild import MISSING
 from dynamo.storage.files import NO_ROOM
 from dynamo.storage.port import Engine
@@ -38,8 +39,6 @@ from dynamo_node.runtime.join import JOINING, fetch_topology, greet
 
 LAST_START = "settings.json"
 """In a node's directory, so that it outlasts a quarantine and `durability: memory`."""
-FIXED_FINGERPRINT_PROTOCOL = 13
-"""A store below this version has the fingerprint of the `limits` in cluster.yml."""
 
 
 def has_fixed_fingerprint(store: Engine) -> bool:
@@ -209,7 +208,7 @@ class SettingsCheck:
         strong = [table.name for table in topology.schema.tables if table.is_strong]
         for peer in peers:
             if peer.cluster != self.config.fingerprint():
-                conflicts.append(rollout.explain_other_fingerprint(last, new, peer))
+                conflicts.append(rollout.explain_other_fingerprint(peer))
             elif last and (conflict := rollout.explain_conflict(last, new, peer, strong)):
                 conflicts.append(conflict)
         if 2 * len(conflicts) > len(peers) + len(failures):

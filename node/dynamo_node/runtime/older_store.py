@@ -24,13 +24,12 @@ from dynamo.membership.addresses import WILDCARDS, AddressBook
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import (
     ACTIVE_PROTOCOL,
-    UNRECORDED_PROTOCOL,
     load_bootstrap_protocol,
     load_protocol,
 )
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of
-from dynamo.protocol import OLDEST_RELEASE, PROTOCOL_MIN
+from dynamo.protocol import OLDEST_RELEASE, PROTOCOL_MIN, UNRECORDED_PROTOCOL
 from dynamo.storage.port import Engine
 from dynamo.util.addresses import format_address
 from dynamo.wire import Callbacks, Hello, LinkSet

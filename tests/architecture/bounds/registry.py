@@ -893,6 +893,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.messages.hello:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.wire.tracing.propagation:HEADER_CHARS_MAX": "length of a trace header",
+    "dynamo_node.runtime.older_store:CALLERS_MAX": "addresses to greet; the others call again",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
     "dynamo_client.backups.incremental.comparison:CHANGED_KEYS_MAX": "more: the partition is read",
     "dynamo_client.backups.snapshots.manifest:BUFFER_BYTES_MAX": "record size in a snapshot",

@@ -22,7 +22,6 @@ from dynamo.model.keys import is_register_key, item_of_register, table_bounds, t
 from dynamo.model.system_tables import CATALOG, LOG, SHARED, TOKENS
 from dynamo.model.types import ItemKey
 from dynamo.ports import DISK_FULL
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_MAX
 from dynamo.repair.handoff import transfers
 
 pytestmark = pytest.mark.slow
@@ -206,12 +205,6 @@ def test_table_commands_work_during_the_change_and_keep_its_progress():
     assert not cluster.cores[N1].topology.is_joint
 
 
-def test_the_change_needs_the_upgrade_to_be_finalized():
-    cluster, _ = filled(3, 1)
-    cluster.cores[N1].reconfiguration.upgrades.versions.active = PROTOCOL_10
-    assert "dynamo upgrade finalize" in command(cluster, "alter", "stock", n=3)
-
-
 def with_transactional_table(nodes):
     cluster = MembershipCluster(nodes, partitions=32)
     for name in SHARED:
@@ -280,10 +273,10 @@ def test_system_tables_grow_although_the_first_node_is_full():
     assert count_registers(cluster, schema(cluster).table(CATALOG).id) == 2 * len(KEYS)
 
 
-def test_system_tables_of_an_upgraded_cluster_grow_once_it_is_finalized(monkeypatch):
+def test_system_tables_of_an_upgraded_cluster_grow_by_themselves(monkeypatch):
     cluster = with_transactional_table(1)
     with monkeypatch.context() as patch:
-        patch.setattr(manager, "V_RESIZE", PROTOCOL_MAX + 1)
+        patch.setattr(manager.ReconfigurationManager, "_may_resize", lambda _: False)
         grow(cluster, N2, N3)
         cluster.pass_ms(2000)
         assert sizes(cluster, *SHARED) == {1}

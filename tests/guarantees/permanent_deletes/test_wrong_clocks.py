@@ -6,16 +6,13 @@ from typing import Any
 import pytest
 from clusters.disk_cluster import SESSION, DiskCluster, done, small
 
-from dynamo.coordination.identity import Identity
 from dynamo.crdt.documents import read_as_python
 from dynamo.crdt.entries import Entry, Kind, encode_changes
 from dynamo.errors import Code
-from dynamo.membership import upgrade
 from dynamo.messages.register_reads import REGISTER_GETS, VALUES, RegisterGets
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, StrongGet, StrongPut
 from dynamo.model.cluster_time import STEP_HOLD_MS, ClockReading
 from dynamo.model.types import Instant, NodeId
-from dynamo.protocol import PROTOCOL_11, PROTOCOL_MAX
 from dynamo.records.codec import decode_document_value
 from dynamo.strong.register import ANY_VERSION
 
@@ -28,24 +25,6 @@ def new_cluster(nodes: int = 3) -> DiskCluster:
     config = small(nodes)
     timing = replace(config.timing, probe_interval_ms=2000, exchange_interval_ms=2000)
     return DiskCluster(config=replace(config, timing=timing))
-
-
-def new_mixed_cluster(monkeypatch: pytest.MonkeyPatch, *older: str) -> DiskCluster:
-    """The upgrade is not finalized, and the `older` nodes know no cluster time."""
-    link, start = DiskCluster.link, DiskCluster.start_node
-
-    def link_older(cluster: DiskCluster, *ends: NodeId) -> None:
-        link(cluster, *ends, PROTOCOL_MAX if {*ends}.isdisjoint(older) else PROTOCOL_11)
-
-    def start_older(cluster: DiskCluster, identity: Identity, *rest: Any, **options: Any) -> None:
-        start(cluster, identity, *rest, **options)
-        if identity.node in older:
-            monkeypatch.setattr(cluster.cores[identity.node].clock, "convert", lambda local: local)
-
-    monkeypatch.setattr(upgrade, "PROTOCOL_MAX", PROTOCOL_11)
-    monkeypatch.setattr(DiskCluster, "link", link_older)
-    monkeypatch.setattr(DiskCluster, "start_node", start_older)
-    return new_cluster()
 
 
 def set_clock(cluster: DiskCluster, node: str, ahead_ms: int) -> None:
@@ -110,38 +89,6 @@ def test_two_clocks_that_disagree_from_the_start_expire_nothing_early(error_ms: 
     cluster.pass_ms(TTL_MS - 6000)
     assert read_clock(cluster, "n2") == ("majority", 0)
     assert [cluster.values("n1", key, table=SESSION) for key in (KEY, b"older")] == [[b"v"]] * 2
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("error_ms", ERRORS_MS)
-def test_an_upgraded_node_takes_the_time_of_older_ones_when_it_links(
-    monkeypatch: pytest.MonkeyPatch, error_ms: int
-) -> None:
-    cluster = new_mixed_cluster(monkeypatch, "n2", "n3")
-    done(cluster.put("n2", b"older", b"v", table=SESSION, ttl_ms=2 * TTL_MS))
-    cluster.stop("n1")
-    set_clock(cluster, "n1", error_ms)
-    cluster.start("n1")
-    cluster.pass_ms(10)
-    assert read_clock(cluster, "n1") == ("majority", error_ms)
-    assert cluster.values("n1", b"older", table=SESSION) == [b"v"]
-    done(cluster.put("n1", KEY, b"v", table=SESSION, ttl_ms=TTL_MS))
-    check_lifetime(cluster)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("error_ms", ERRORS_MS)
-def test_upgraded_nodes_outvote_the_clock_of_an_older_one(
-    monkeypatch: pytest.MonkeyPatch, error_ms: int
-) -> None:
-    cluster = new_mixed_cluster(monkeypatch, "n3")
-    set_clock(cluster, "n3", error_ms)
-    done(cluster.put("n1", KEY, b"v", table=SESSION, ttl_ms=TTL_MS))
-    cluster.pass_ms(TTL_MS - 1000)
-    assert cluster.kernel("n1").status()["members"]["n3"]["clock_ahead_ms"] == error_ms
-    assert [cluster.values(node, KEY, table=SESSION) for node in ("n1", "n2")] == [[b"v"]] * 2
-    cluster.pass_ms(1100)
-    assert [cluster.values(node, KEY, table=SESSION) for node in ("n1", "n2")] == [[]] * 2
 
 
 def test_a_node_that_starts_alone_restarts_no_document_by_its_own_clock() -> None:

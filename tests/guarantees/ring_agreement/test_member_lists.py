@@ -140,12 +140,6 @@ def test_requests_do_not_wait_for_the_copying(monkeypatch):
     assert cluster.cores["n1"].kernel.status()["change"]["ready"] == 0
 
 
-def test_a_list_waits_for_the_upgrade():
-    response = commit(MembershipCluster(3, old_release=("n3",)), [1, 2, 3, 4])
-    assert response.verdict == "refused"
-    assert "upgrade finalize" in response.text
-
-
 def test_a_stuck_change_takes_a_new_address_or_the_old_list():
     cluster = build()
     commit(cluster, [1, 2, 3, (*node(4)[:5], 9)])

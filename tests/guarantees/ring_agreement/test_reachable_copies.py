@@ -12,7 +12,6 @@ from dynamo.membership.topology import FORCED_STEP
 from dynamo.messages.kv import FAILED, ReplicaPage
 from dynamo.messages.strong import STRONG_PUT, StrongPut
 from dynamo.model.keys import register_key
-from dynamo.protocol import PROTOCOL_16
 from dynamo.repair.handoff import differences
 
 pytestmark = pytest.mark.slow
@@ -97,13 +96,6 @@ def test_forcing_a_dead_successor_keeps_the_healthy_node():
     cluster.admin("n1", "replace", "n5", "n6", "", "", 1.0, *address_of("n6"))
     assert cluster.admin("n1", "force", "n6").verdict == "won"
     assert cluster.cores["n1"].topology.rings.both == (cluster.ring.at(3),)
-
-
-def test_before_finalizing_a_force_that_would_discard_data_is_refused():
-    cluster = SlowCluster()
-    cluster.grow(6, ["n4", "n5"])
-    cluster.cores["n1"].reconfiguration.upgrades.versions.active = PROTOCOL_16
-    assert "would discard" in cluster.admin("n1", "force", "n6").text
 
 
 def test_a_slow_change_is_not_cut_short():

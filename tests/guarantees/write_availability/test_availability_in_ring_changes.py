@@ -226,15 +226,6 @@ def test_a_single_node_keeps_serving_beside_an_absent_newcomer():
     assert {cluster.read(N1, key) for key in KEYS} == {(b"v",)}
 
 
-def test_no_change_is_pending_beside_an_earlier_release():
-    cluster = MembershipCluster(3, 8, old_release=(N2,))
-    cluster.stop(N3)
-    assert cluster.join(N1, N4).verdict == "won"
-    cluster.pass_ms(2 * URGENT_MS, 250)
-    assert not topology(cluster).is_pending
-    cluster.put_ok(N1, find_key(cluster, leaving=N2), b"v")
-
-
 @pytest.mark.parametrize(("change", "node"), [("join", N5), ("leave", N4), ("replace", N3)])
 def test_no_write_is_acknowledged_that_only_a_departing_node_has(change, node):
     """The others cancel the join, or finish the removal, without hearing from that node."""

@@ -33,7 +33,6 @@ from dynamo.config import (
 )
 from dynamo.errors import DynamoError
 from dynamo.limits import MIB, WAN
-from dynamo.membership.upgrade import UpgradeManager
 from dynamo.model.types import TableId
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_client import Database, connect
@@ -327,16 +326,6 @@ async def test_security_is_turned_on_in_steps(tmp_path: Path) -> None:
                 await require_refusal(cluster, {path: value}, f"{path}.*{procedure}")
             for mode in "permissive", "required":
                 await roll(cluster, db, change(cluster.config, {"security.authorization": mode}))
-
-
-async def test_limits_wait_for_the_end_of_an_upgrade(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(UpgradeManager, "bootstrap", lambda _: None)
-    async with LocalCluster(path=tmp_path, config=CONFIG) as cluster, under_load(cluster):
-        (tmp_path / "n3" / LAST_START).unlink()  # as an earlier release leaves it
-        for _ in range(2):
-            await require_refusal(cluster, LARGER_VALUES, "value_bytes_max: .*upgrade finalize")
 
 
 async def test_an_unfinished_rollout_is_reported_and_can_be_undone(tmp_path: Path) -> None:

@@ -4,21 +4,16 @@ import asyncio
 import json
 import os
 import signal
-from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
-from clusters.secure_cluster import secure_cluster
 from processes.cluster_process import CLIENT_COMMAND, NODE_COMMAND, run, until
 from processes.worker_cluster import WorkerCluster
 from prometheus_client.parser import text_string_to_metric_families
 from timing.polling import pause
 
-from dynamo.protocol import PROTOCOL_10
 from dynamo_client import connect
-from dynamo_client._cluster import connections
-from dynamo_node.workers.scaling import Scaling
 from dynamo_protos import kv_pb2, kv_pb2_grpc
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -117,22 +112,3 @@ async def test_a_cluster_outgrows_its_partitions_and_is_restored_into_more(tmp_p
         async with connect(new.seeds, timeout_ms=10_000) as db:
             assert [(await db.table("session").get(key)).value for key in KEYS] == KEYS
             assert [(await db.strong("ledger").get(key)).value for key in KEYS] == KEYS
-
-
-async def test_a_node_adds_no_workers_while_a_tls_client_of_0_2_0_is_connected(monkeypatch):
-    async with secure_cluster() as cluster:
-        node = cluster.node("n1")
-        scaling = Scaling(node)
-        scaling.wanted = 2
-        monkeypatch.setattr(node.tls.credentials, "is_for_any_node", False)
-        assert scaling._check_cluster() == ""
-        released = partial(connections.Hello, version_max=PROTOCOL_10)
-        monkeypatch.setattr(connections, "Hello", released)
-        async with cluster.connect("root"):
-            assert "0.2.0" in scaling._check_cluster()
-            await scaling.advance(lambda: 0)
-            assert node.core.topology.members == ("n1",)
-            node.tls.credentials.is_for_any_node = True
-            assert scaling._check_cluster() == ""
-            node.tls.credentials.is_for_any_node = False
-        await until(lambda: not scaling._check_cluster(), "the released client has left")

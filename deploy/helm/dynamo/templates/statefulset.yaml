@@ -97,7 +97,7 @@ spec:
             httpGet: {port: http, path: "/health?check=local", scheme: {{ upper $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 5
-          # Any response will do: before 0.3.0 a rebuilding node answers 503, and must not be restarted.
+          # Any response shows that the process is alive.
           livenessProbe:
             exec: {command: [curl, -sk, --max-time, "10", "{{ $scheme }}://127.0.0.1:7600/health?check=live"]}
             periodSeconds: 15

@@ -1,14 +1,12 @@
 """Each fault gives its finding, with the right severity and node, and no other."""
 
 from collections.abc import Collection
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from dynamo.config import TableConfig
-from dynamo.messages.kv import STATUS_REQUEST
 from dynamo.model.types import NodeId, TableId
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
@@ -34,7 +32,6 @@ from dynamo.toolkit.health.reports import (
     TreeCounts,
     Versions,
     Vitals,
-    fetch_report,
 )
 from dynamo.toolkit.health.stopping import assess_stop
 
@@ -257,20 +254,6 @@ def test_versions() -> None:
     for name in cluster.nodes:
         cluster = alter(cluster, name, protocol=Versions(9, 10))
     assert summarize(cluster) == [("versions", "note", None)]
-
-
-async def test_an_older_node_is_sent_only_a_status_request() -> None:
-    async def ask(kind: int, *_: object) -> object:
-        assert kind == STATUS_REQUEST
-        return SimpleNamespace(status={"state": "serving", "peers": {"n1": "up", "n3": "up"}})
-
-    cluster = build_cluster()
-    nodes = {**cluster.nodes, "n2": await fetch_report(ask, "h:1")}
-    cluster = cluster._replace(nodes=nodes)
-    assert summarize(cluster) == [("versions", "warning", None)]
-    for check in ("disks", "pauses", "links", "limits"):
-        assert diagnose(cluster).verdict(check) == "unknown"
-    assert [assess_stop(cluster, at).verdict for at in ("n1", "n2")] == ["caution", "safe"]
 
 
 def test_a_node_that_did_not_shut_down_may_need_a_restart() -> None:

@@ -21,7 +21,6 @@ from dynamo.toolkit.health.reports import (
     HostFacts,
     NodeReport,
     NodeStatus,
-    Versions,
 )
 from dynamo.toolkit.health.serving import find_unserved_table
 from dynamo.toolkit.health.stopping import assess_stop
@@ -40,7 +39,6 @@ def build_cluster(
     hosts: Sequence[str] = (),
     zones: Sequence[str] = (),
     machines: Sequence[str] = (),
-    protocol: int = 11,
 ) -> ClusterReport:
     """The arguments have one entry for each node."""
     names = [NodeId(f"n{number + 1}") for number in range(len(addresses))]
@@ -49,7 +47,7 @@ def build_cluster(
         map(Member, names, hosts or names, zones or blank, [1.0] * len(names), strict=False)
     )
     ring = plan(members, Q, max(table.n for table in tables)).ring
-    status = NodeStatus("serving", protocol=Versions(protocol, 11))
+    status = NodeStatus("serving")
     nodes = {
         name: NodeReport("h:1", status, Diagnostics(HostFacts(machine=machine)))
         for name, machine in zip(names, machines or blank, strict=True)
@@ -100,9 +98,6 @@ def test_a_transactional_table_fares_like_the_worst_table_behind_it() -> None:
     own, shared = check(build_cluster("abcd", tables))
     assert "`dynamo table alter old n=3`" in own.remedy
     assert "N is 1 for tx-catalog, tx-index.orders, needed by tables lo.ng, old," in shared.problem
-    assert "finalize" not in own.remedy + shared.remedy
-    before_upgrade = check(build_cluster("abcd", tables, protocol=10))
-    assert ["upgrade finalize" in each.remedy for each in before_upgrade] == [True, True]
 
 
 def test_hundreds_of_tables_take_a_few_lines() -> None:

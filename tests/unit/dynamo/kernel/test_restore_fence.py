@@ -257,7 +257,3 @@ def test_table_restores_are_bounded() -> None:
 )
 def test_a_malformed_or_untimely_command_is_refused(words: tuple[Any, ...]) -> None:
     assert command(MembershipCluster(), *words) == "refused"
-
-
-def test_restore_epochs_need_protocol_11() -> None:
-    assert command(MembershipCluster(old_release=(N3,)), "begin restore", "t", "s", 1) == "refused"

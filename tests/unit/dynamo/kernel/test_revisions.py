@@ -2,13 +2,12 @@
 
 from typing import Any
 
-import msgpack
 import pytest
 from clusters.membership_cluster import KEYS, N1, N2, N3, MembershipCluster, is_ring_error
 
 from dynamo.coordination.tables import RETIRED_MS
 from dynamo.errors import Code
-from dynamo.membership.topology import FORMAT_VERSION, is_valid_successor, with_schema
+from dynamo.membership.topology import is_valid_successor, with_schema
 from dynamo.messages.kv import (
     PUT_RESPONSE,
     REPLICA_GET,
@@ -63,12 +62,6 @@ def test_new_quorums_still_end_the_epoch(command: tuple[Any, ...]) -> None:
     cluster = MembershipCluster()
     (response,) = change_during(cluster, [cluster.put_message(b"key", b"value")], *command)
     assert is_ring_error(response, unknown=True)
-
-
-def test_first_release_can_read_every_epoch_until_the_upgrade_is_finalized() -> None:
-    cluster = MembershipCluster(old_release=(N3,))
-    change(cluster, "create", "new", {})
-    assert msgpack.unpackb(cluster.cores[N1].topology.encoded())[0] == FORMAT_VERSION
 
 
 def test_node_that_missed_revisions_and_one_that_restarted_still_decide_together() -> None:

@@ -3,12 +3,10 @@
 import pytest
 from clusters.membership_cluster import KEYS, N1, N2, N4, populated_cluster
 
-from dynamo.errors import Unavailable
 from dynamo.limits import Limits
 from dynamo.membership.reconfiguration.table_commands import plan_table_command
 from dynamo.membership.topology import is_valid_successor
 from dynamo.messages.admin.codec import parse_command
-from dynamo.protocol import PROTOCOL_12
 
 pytestmark = pytest.mark.slow
 
@@ -35,14 +33,12 @@ def test_the_change_goes_on_without_the_tables_of_the_largest_n(is_cancelled: bo
     assert {cluster.read(N1, key) for key in KEYS} == {(b"old",)}
 
 
-def test_the_drop_needs_protocol_13_and_keeps_both_rings() -> None:
+def test_the_drop_keeps_both_rings() -> None:
     cluster = populated_cluster()
     cluster.hold(N4)
     cluster.join(N1, N4)
     joint = cluster.cores[N1].topology
     drop = parse_command("drop table", ("cart",))
-    with pytest.raises(Unavailable):
-        plan_table_command(drop, joint, Limits(), PROTOCOL_12)
     planned = plan_table_command(drop, joint, Limits())
     assert is_valid_successor(joint, planned)
     assert not is_valid_successor(joint, planned._replace(target=None))

@@ -14,7 +14,7 @@ from dynamo.membership.reconfiguration.paxos import Voter
 from dynamo.membership.topology import FORCED_STEP, Topology, finish_change, is_valid_successor
 from dynamo.messages.admin.codec import parse_command
 from dynamo.model.system_tables import CATALOG
-from dynamo.protocol import PROTOCOL_10, PROTOCOL_11, PROTOCOL_13, PROTOCOL_14
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.strong.ballot_round import VoterSet
 from dynamo.testing.cluster.cluster import build_first_ring
 
@@ -47,7 +47,7 @@ def plan(
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
     addresses = {node: (host, port) for node, host, port in topology.addresses}
     context = CommandContext(
-        Voter(me, ""), True, topology, change, addresses, {*up}, Limits(), PROTOCOL_11, int, {*up}
+        Voter(me, ""), True, topology, change, addresses, {*up}, Limits(), PROTOCOL_MAX, int, {*up}
     )
     command = parse_command(action, fields)
     after = plan_command(command, topology.epoch, context._replace(**changes))
@@ -92,11 +92,6 @@ def test_a_refused_removal_names_the_tables_that_users_can_move() -> None:
     tables = dict.fromkeys(["stock", "tx-catalog", "tx-index.orders", "tx.orders"], "eu:2,us:2")
     with pytest.raises(InvalidRequest, match="still stores stock, orders;"):
         plan(found("eu,us", **tables), "remove region", "us")
-
-
-def test_regions_need_a_finalized_upgrade() -> None:
-    with pytest.raises(InvalidRequest, match="upgrade finalize"):
-        plan(found("", cart=""), "init region", "eu", protocol=PROTOCOL_10)
 
 
 def test_a_transition_continues_once_the_ring_is_named() -> None:
@@ -203,10 +198,8 @@ def test_a_table_created_during_a_change_must_fit_both_rings(change, regions, er
     joint = plan(found("eu,us", cart="eu:3"), *change)
     options = {"regions": regions} if regions else {}
     with pytest.raises(error):
-        plan(joint, "create table", "new", options, protocol=PROTOCOL_14)
-    with pytest.raises(Unavailable):
-        plan(joint, "create table", "new", {"regions": "eu:2"}, protocol=PROTOCOL_13)
-    after = plan(joint, "create table", "new", {"regions": "eu:2"}, protocol=PROTOCOL_14)
+        plan(joint, "create table", "new", options)
+    after = plan(joint, "create table", "new", {"regions": "eu:2"})
     assert after.copy_start == joint.copy_start
     cancelled = plan(after, "cancel")
     again = plan(cancelled, *change)
@@ -217,7 +210,7 @@ def test_a_late_removal_does_not_move_the_shared_tables() -> None:
     topology = found("eu,us", **{CATALOG: "us:3", "tx.orders": "eu:3"})
     up, command = {*topology.members}, parse_command("remove region", ("us",))
     context = CommandContext(
-        topology.voters[0], True, topology, None, {}, up, Limits(), PROTOCOL_11, int
+        topology.voters[0], True, topology, None, {}, up, Limits(), PROTOCOL_MAX, int
     )
     timely = plan_command(command, topology.epoch, context)
     assert isinstance(timely, Postponed)

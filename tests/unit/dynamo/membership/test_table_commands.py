@@ -46,24 +46,21 @@ def test_repeated_drop_spares_a_recreated_table() -> None:
     assert not apply_command(again, "drop", "orders").schema.tables
 
 
-def test_a_codec_waits_for_the_upgrade_to_be_finalized() -> None:
+def test_a_codec_is_recorded() -> None:
     command = parse_command("create table", ("text", {"codec": "json"}))
-    with pytest.raises(InvalidRequest, match="upgrade finalize"):
-        plan_table_command(command, build_topology(), Limits(), protocol=11)
-    created = plan_table_command(command, build_topology(), Limits(), protocol=12)
+    created = plan_table_command(command, build_topology(), Limits())
     assert Topology.decoded(created.encoded()).schema.table("text").codec == "json"
 
 
-@pytest.mark.parametrize(("protocol", "default"), [(17, None), (18, 1)])
-def test_a_table_has_a_pr_only_once_the_upgrade_is_finalized(protocol, default) -> None:
+def test_a_new_table_has_a_pr() -> None:
     def create(options):
         command = parse_command("create table", ("text", options))
-        planned = plan_table_command(command, build_topology(), Limits(), protocol=protocol)
+        planned = plan_table_command(command, build_topology(), Limits())
         return Topology.decoded(planned.encoded()).schema.table("text")
 
-    assert create({}).pr == default
+    assert create({}).pr == 1
     assert create({"pr": None}).pr is None
-    with pytest.raises(InvalidRequest, match="sloppy quorums" if default else "upgrade finalize"):
+    with pytest.raises(InvalidRequest, match="sloppy quorums"):
         create({"pr": 0, "sloppy": False})
 
 
@@ -93,17 +90,12 @@ def test_a_drop_marks_the_transactional_table_of_that_name(name: str) -> None:
     topology = build_topology()
     for table in name, name_items(name), name_items("other"):
         topology = apply_command(topology, "create", table, {"conflict_rule": "strong"})
-    command = parse_command("drop table", (name,))
-    assert plan_table_command(command, topology, Limits(), protocol=11).schema.shadowed == ()
     dropped = Topology.decoded(apply_command(topology, "drop", name).encoded())
     assert dropped.schema.shadowed == (dropped.schema.table(name_items(name)).id,)
     assert apply_command(dropped, "drop", name_items(name)).schema.shadowed == ()
 
 
-def test_compression_waits_for_the_upgrade_to_be_finalized() -> None:
-    """A node of the previous release would drop the setting."""
+def test_compression_is_recorded() -> None:
     command = parse_command("create table", ("text", {"compression": "zstd"}))
-    with pytest.raises(InvalidRequest, match="upgrade finalize"):
-        plan_table_command(command, build_topology(), Limits(), protocol=9)
-    created = plan_table_command(command, build_topology(), Limits(), protocol=10)
+    created = plan_table_command(command, build_topology(), Limits())
     assert Topology.decoded(created.encoded()).schema.table("text").compression == "zstd"

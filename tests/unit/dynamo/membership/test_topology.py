@@ -26,7 +26,6 @@ from dynamo.membership.topology import (
 from dynamo.model.keys import item_key
 from dynamo.model.schema import founding_schema
 from dynamo.model.types import NodeId, TableId
-from dynamo.protocol import PROTOCOL_14, PROTOCOL_15
 from dynamo.ring.placement import plan
 from dynamo.ring.ring import Member
 
@@ -260,12 +259,11 @@ def test_given_up_lasts_until_the_next_disk_loss() -> None:
     assert cancel_change(joint, {n2: "b", n3: "c"}).given_up == (n2,), "n3 has a third disk"
 
 
-def test_rewinds_rise_even_if_the_clock_does_not_and_need_protocol_15() -> None:
-    planned, rewinder = with_voter(FIRST, Voter(N1, "new")), Rewinder(PROTOCOL_15, 10**12, int)
+def test_rewinds_rise_even_if_the_clock_does_not() -> None:
+    planned, rewinder = with_voter(FIRST, Voter(N1, "new")), Rewinder(10**12, int)
     first = rewinder.rewind_cluster(planned)
     second = rewinder._replace(wall_ms=5).rewind_table(first, 7)
     assert is_valid_successor(FIRST, first)
     assert Topology.decoded(second.encoded()) == second
     floors = [second.schema.rewinds.find_floor(item_key(0, id, b"k", b"")) for id in (7, 8)]
     assert floors[0] > floors[1] == 10**14
-    assert rewinder._replace(protocol=PROTOCOL_14).rewind_cluster(planned) == planned

@@ -4,11 +4,11 @@ import pytest
 from clusters.membership_cluster import N1, N2, N3, N4, MembershipCluster
 
 from dynamo.errors import CorruptData, IncompatiblePeer
-from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL, UNRECORDED_PROTOCOL
+from dynamo.membership.upgrade import ACTIVE_PROTOCOL, BOOTSTRAP_PROTOCOL
 from dynamo.messages.events import Disconnect, PeerUp, Received, Send
 from dynamo.messages.membership import FINALIZE_UPGRADE, ProtocolState
 from dynamo.model.types import Instant
-from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN, UNRECORDED_PROTOCOL
 
 
 def active_versions(cluster):

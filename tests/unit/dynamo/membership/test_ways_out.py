@@ -33,11 +33,11 @@ from dynamo.messages.admin.commands import (
     SetMembers,
     SetWeight,
 )
-from dynamo.protocol import PROTOCOL_17, PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.testing.cluster.cluster import build_first_ring
 from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.removals import check_removals
-from dynamo.toolkit.health.reports import NodeReport, NodeStatus, Versions
+from dynamo.toolkit.health.reports import NodeReport, NodeStatus
 
 CONFIG = replace(builtin(7), partitions=8)
 ADDRESSES = {node.name: (node.address, node.port) for node in CONFIG.nodes}
@@ -71,8 +71,8 @@ def retarget(topology: Topology, staying: str, drained: str = "") -> Topology:
     return commit(topology, SetMembers((*nodes,), (*removed,)))
 
 
-def list_advice(topology: Topology, dead, protocol: int = PROTOCOL_MAX) -> list[str]:
-    status = NodeStatus(state="serving", protocol=Versions(protocol, protocol))
+def list_advice(topology: Topology, dead) -> list[str]:
+    status = NodeStatus(state="serving")
     nodes = {
         name: NodeReport("h:1", NodeStatus() if name in dead else status)
         for name in topology.members
@@ -151,15 +151,6 @@ def test_a_refusal_names_a_cancel_only_if_it_is_accepted(dead):
     assert is_named == (len(dead) < 2)
     if is_named:
         assert not commit(joint, CancelChange(), dead).is_joint
-
-
-def test_older_nodes_are_not_asked_to_keep_a_leaver():
-    joint = retarget(found(5), "1234")
-    assert list_advice(joint, ["n2"], PROTOCOL_17) == ["leave n2"]
-    assert list_advice(joint, ["n2", "n3"], PROTOCOL_17) == [
-        "replace n2 NEW --address HOST:PORT",
-        "leave n3",
-    ]
 
 
 def follow_advice(topology: Topology, dead) -> tuple[str, ...]:

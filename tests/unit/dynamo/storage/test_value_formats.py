@@ -140,7 +140,7 @@ def test_new_formats_wait_for_the_upgrade_to_be_finalized(tmp_path: Path) -> Non
     store.engine.close_clean()
     assert stored_format(tmp_path) == 2
     assert store.file().st_size > 300 * 40 * len(CANARY)
-    with pytest.raises(StorageFailed, match="upgrade finalize"):
+    with pytest.raises(StorageFailed, match="without encryption"):
         open_engine(str(tmp_path), OPTIONS, Keyring([FIRST]))
     store.formats = COMPRESSED
     store.reopen()

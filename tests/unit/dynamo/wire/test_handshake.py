@@ -4,7 +4,7 @@ import msgpack
 import pytest
 
 from dynamo.errors import IncompatiblePeer, ProtocolViolation, WrongCluster
-from dynamo.protocol import PROTOCOL_MAX
+from dynamo.protocol import PROTOCOL_MAX, PROTOCOL_MIN
 from dynamo.wire.handshake import (
     HELLO_BYTES_MAX,
     REASON_MAX,
@@ -35,6 +35,14 @@ def test_refusal_reason_is_truncated() -> None:
     assert HelloDecoder().feed(encode_refusal("ü€😀" * 1000)) == Refusal(
         ("ü€😀" * 1000)[:REASON_MAX]
     )
+
+
+@pytest.mark.parametrize(
+    ("old", "step"), [(NODE, "stop all nodes"), (CLIENT, "upgrade the client")]
+)
+def test_a_peer_below_the_floor_is_told_the_step(old: Hello, step: str) -> None:
+    with pytest.raises(IncompatiblePeer, match=step):
+        agree(NODE, old._replace(version_min=9, version_max=PROTOCOL_MIN - 1))
 
 
 def test_the_highest_common_version_is_agreed() -> None:
