@@ -12,7 +12,6 @@ from dynamo.membership.reconfiguration.change import RingChange
 from dynamo.messages.admin.commands import LeaveNode
 from dynamo.model.types import NodeId, TableId
 from dynamo.model.workers import node_of
-from dynamo.protocol import PROTOCOL_MAX
 from dynamo.repair.handoff.leaver import LeaverHandover
 from dynamo.testing.faults.membership import MemberFaults
 from dynamo.testing.runner.scenario import TIMING, ScenarioConfig
@@ -105,14 +104,14 @@ def test_the_writes_survive_the_leaver(shape: str) -> None:
 def test_plan_wait_and_doctor_name_a_leaver_that_cannot_hand_over(
     shape: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The nodes behave like those of a release without the handover."""
+    """The nodes behave as if no other node could take the hints."""
     monkeypatch.setattr(LeaverHandover, "_is_absent", lambda *_: False)
-    monkeypatch.setattr(leavers, "V_HINT_HANDOVER", PROTOCOL_MAX + 1)
+    monkeypatch.setattr(leavers, "count_nodes", lambda _: 0)
 
     async def scenario(simulation: Simulation, db: Database) -> None:
         outage = Outage(simulation, db)
         await outage.store_hints()
-        remedy = f"Start or replace {outage.absent}, or upgrade {outage.leaver}."
+        remedy = f"Start or replace {outage.absent}, or restore the nodes that are down or full."
         plan = await show_plan(db, LeaveNode(outage.leaver))
         assert sum(remedy in note for note in plan.notes) == 1
         await outage.replace_leaver()

@@ -29,7 +29,6 @@ from dynamo.toolkit.health.reports import (
     OpenRestore,
     PeerView,
     RingChange,
-    TreeCounts,
     Versions,
     Vitals,
 )
@@ -124,7 +123,7 @@ def test_lost_votes_are_forced_only_after_a_recovery(
         ({"partitions_missing": 3}, "nodes", "warning"),
         ({"peers": {"n1": "up", "n3": "down"}}, "nodes", "warning"),
         ({"hints_bytes": 81}, "replication", "warning"),
-        ({"in_sync_age_ms": 700_000}, "replication", "warning"),
+        ({"copies": (CopyGroup(compared_age_ms=700_000),)}, "replication", "warning"),
         ({"clients_limit": 40}, "limits", "warning"),
         ({"clients": 91}, "limits", "warning"),
         ({"memtable_bytes": 95}, "limits", "warning"),
@@ -281,9 +280,9 @@ def test_one_lossy_link_makes_no_node_sick() -> None:
 
 
 def test_a_node_that_has_not_caught_up_blocks_a_stop_unless_it_is_the_sick_one() -> None:
-    behind = {"n1": TreeCounts(32, 25), "n3": TreeCounts(32, 32)}
-    assert assess_stop(alter(build_cluster(), "n2", in_sync=behind), "n3").verdict == "unsafe"
-    sick = alter(build_cluster(), "n2", in_sync=behind, disk_wait_s=60.0)
+    behind = (CopyGroup((SLOPPY.name,), 32, unconfirmed={"n1": (1, 2), "n3": (1, 2)}),)
+    assert assess_stop(alter(build_cluster(), "n2", copies=behind), "n3").verdict == "unsafe"
+    sick = alter(build_cluster(), "n2", copies=behind, disk_wait_s=60.0)
     assert assess_stop(sick, "n2").verdict == "safe"
 
 

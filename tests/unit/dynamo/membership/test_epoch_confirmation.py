@@ -6,7 +6,6 @@ from clusters.membership_cluster import N1, N2, N3, MembershipCluster
 from dynamo.errors import Code
 from dynamo.membership import epoch_check
 from dynamo.messages.membership import CONFIRM_EPOCH, EPOCH_CONFIRMED, ConfirmEpoch
-from dynamo.protocol import PROTOCOL_MIN
 
 
 def confirm(cluster, node):
@@ -48,15 +47,6 @@ def test_a_node_without_a_vote_does_not_count():
     confirm(cluster, N1)
     cluster.pass_ms(epoch_check.TIMEOUT_MS + 100)
     assert [each.code for each in responses] == [Code.NOT_SERVING]
-
-
-def test_a_node_with_a_new_disk_does_not_ask_for_an_upgrade():
-    cluster = MembershipCluster()
-    cluster.stop(N1)
-    cluster.stop(N3)
-    cluster.lose_disk(N2)
-    assert cluster.cores[N2].reconfiguration.upgrades.versions.active == PROTOCOL_MIN
-    assert confirm(cluster, N2).code == Code.NOT_SERVING
 
 
 def test_the_oldest_confirmation_gives_way(monkeypatch):

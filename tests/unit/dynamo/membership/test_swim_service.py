@@ -60,12 +60,11 @@ def test_gossip_reveals_a_newer_ring() -> None:
     assert service.status(1001.0)["ring_epoch_newest"] == 4
 
 
-def test_status_reports_the_clock_of_an_older_peer() -> None:
-    service = swim(clock := ClusterTime())
-    pushed = [e for e in service.advance(UP, 1000.0) if isinstance(e.message, GossipPush)]
-    (peer,) = [effect.to for effect in pushed]
-    answer = GossipPull(GOSSIP_PULL, 1, 0, (), 50_700)
-    service.handlers()[GossipPull](peer, answer, clock.convert(Instant(1020.0, 50_000)))
+def test_status_reports_the_clock_of_a_peer() -> None:
+    service, peer = swim(clock := ClusterTime()), N2
+    service.advance(UP, 1000.0)
+    answer = ClockResponse(CLOCK_RESPONSE, 1000, 50_700, 50_700, False)
+    service.handlers()[ClockResponse](peer, answer, clock.convert(Instant(1020.0, 50_000)))
     assert service.status(1020.0)["members"][peer]["clock_ahead_ms"] == 710
     service.lost(peer, "closed", 1020.0)
     assert service.status(1020.0)["members"][peer]["clock_ahead_ms"] == 0
