@@ -35,7 +35,7 @@ async def preview_force(
     db: Database, lost: Sequence[str], nodes: dict[str, dict[str, Any]]
 ) -> ForcePreview:
     """`nodes` has the members' statuses. Raises InvalidRequest or Unavailable."""
-    topology, protocol = await fetch_topology(db), await db.active_protocol()
+    topology = await fetch_topology(db)
     up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
