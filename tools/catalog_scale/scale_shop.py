@@ -14,7 +14,10 @@ from typing import Any
 import httpx
 from scale_products import SHORT, choose_last, write_products
 
+from dynamo.limits import MIB
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.cpu import list_process_tree, read_cpu_s
+from dynamo_bench.harness.memory import read_peak_bytes
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_client import connect
 from dynamo_shop.domain.products.samples import read_sample_products
@@ -152,8 +155,8 @@ class MeasuredShop:
         figures, pages = dict[str, float](), list[httpx.Response]()
         async with self.open_client() as client:
             while importer.returncode is None:
-                with suppress(OSError, IndexError):  # it has just ended
-                    figures["importer_mib"] = _read_peak_mib(importer.pid)
+                with suppress(CannotMeasure):  # it has just ended
+                    figures["importer_mib"] = read_peak_bytes(importer.pid) / MIB
                 if with_shopper:
                     paths = ("/", f"/product/p{len(pages) % 1000}", "/search?category=category2")
                     pages.append(await client.get(paths[len(pages) % len(paths)]))
@@ -194,7 +197,3 @@ async def _wait_until(check: Callable[[], Awaitable[bool]]) -> None:
 def _read_children_cpu_s() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
-
-
-def _read_peak_mib(pid: int) -> float:
-    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024

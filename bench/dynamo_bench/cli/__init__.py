@@ -6,7 +6,7 @@ from typing import NoReturn
 
 from dynamo.toolkit.process.command import Command
 
-_EXTRA = ("lmdb", "matplotlib", "numpy", "prometheus_client", "uvloop")
+_EXTRA = ("lmdb", "matplotlib", "numpy", "prometheus_client", "psutil", "uvloop")
 """Modules that only the `bench` extra installs."""
 
 

@@ -87,6 +87,11 @@ class Cluster:
         return [node["pid"] for node in self._details["nodes"]]
 
     @property
+    def names(self) -> list[str]:
+        """The nodes' names, in the order of `pids`."""
+        return [node["name"] for node in self._details["nodes"]]
+
+    @property
     def gateway_pid(self) -> int:
         """The process id of the gateway on `dynamodb_port`."""
         return int(self._details["dynamodb"]["pid"])
@@ -124,10 +129,6 @@ class Cluster:
         """Send SIGKILL to the first seed, which stays down."""
         os.kill(self.pids[0], signal.SIGKILL)
         self._has_killed = True
-
-    def anonymous_bytes(self) -> dict[str, int]:
-        """Return each node's resident memory, excluding file pages (RssAnon)."""
-        return {node["name"]: read_anonymous_bytes(node["pid"]) for node in self._details["nodes"]}
 
     async def _run_up(self, options: list[str]) -> float:
         ready_file = self._path / "ready.json"
@@ -194,19 +195,6 @@ async def wait_until_ready(
     if details is None:
         raise CannotMeasure(f"`up` exited during startup:\n{process.output_tail()}")
     return details
-
-
-def read_anonymous_bytes(pid: int) -> int:
-    """Return RssAnon. Raises CannotMeasure, OSError."""
-    return read_status_bytes(pid, "RssAnon")
-
-
-def read_status_bytes(pid: int, field: str) -> int:
-    """Return a memory figure of /proc/PID/status. Raises CannotMeasure, OSError."""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith(f"{field}:"):
-            return int(line.split()[1]) * 1024
-    raise CannotMeasure(f"/proc/{pid}/status has no {field}; the process may have exited")
 
 
 def free_base_port(groups: Sequence[int] = PORT_GROUPS, nodes: int = NODES) -> int:

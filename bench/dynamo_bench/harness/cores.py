@@ -3,7 +3,8 @@
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
+
+import psutil
 
 
 @contextmanager
@@ -21,6 +22,7 @@ def split_cores(first: Sequence[int], second: Sequence[int]) -> Iterator[None]:
 
 def _set_affinity(pids: Iterable[int], cores: Sequence[int]) -> None:
     for pid in pids:
-        for thread in Path(f"/proc/{pid}/task").glob("*"):
-            with suppress(ProcessLookupError):
-                os.sched_setaffinity(int(thread.name), cores)
+        with suppress(psutil.NoSuchProcess):
+            for thread in psutil.Process(pid).threads():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread.id, cores)

@@ -1,26 +1,19 @@
 """Reads the CPU time of other processes and of the machine."""
 
-import os
 import time
-from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
+
+import psutil
 
 from dynamo_bench.harness.cluster import CannotMeasure
 
 
 def list_process_tree(root: int) -> list[int]:
     """Return the ids of a process and its descendants."""
-    children = defaultdict[int, list[int]](list)
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            parent = int(stat.read_bytes().rpartition(b")")[2].split()[1])
-            children[parent].append(int(stat.parent.name))
-    pids = [root]
-    for pid in pids:
-        pids += children[pid]
-    return pids
+    with suppress(psutil.NoSuchProcess):
+        return [root, *(child.pid for child in psutil.Process(root).children(recursive=True))]
+    return [root]
 
 
 def read_cpu_s(pids: Sequence[int]) -> float:
@@ -33,11 +26,6 @@ def read_cpu_s(pids: Sequence[int]) -> float:
 
 
 def read_busy_s() -> float:
-    """Return the CPU time that all of this machine's cores have worked since it started.
-
-    It is 0 on systems without /proc.
-    """
-    if not (stat := Path("/proc/stat")).exists():
-        return 0.0
-    user, nice, system, _, _, irq, softirq = map(int, stat.read_text().split()[1:8])
-    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+    """Return the CPU time that all of this machine's cores have worked since it started."""
+    times = psutil.cpu_times()._asdict()
+    return float(sum(times.get(state, 0) for state in ("user", "nice", "system", "irq", "softirq")))

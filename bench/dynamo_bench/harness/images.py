@@ -10,7 +10,11 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import psutil
+
 from dynamo_bench.harness.cluster import STOP_TIMEOUT_S, CannotMeasure
+
+_FROZEN_STATES = (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
 
 
 async def take_image(pids: Sequence[int], directory: Path, image: Path) -> None:
@@ -43,8 +47,9 @@ def _signal(pid: int, number: signal.Signals) -> None:
 
 def _is_frozen(pid: int) -> bool:
     """A thread stops only after its current system call, which may be a write."""
-    for file in Path(f"/proc/{pid}/task").glob("*/stat"):
-        with suppress(OSError):
-            if file.read_text().rpartition(")")[2].split()[0] not in "TZ":
-                return False
+    with suppress(psutil.NoSuchProcess):
+        for thread in psutil.Process(pid).threads():
+            with suppress(psutil.NoSuchProcess):
+                if psutil.Process(thread.id).status() not in _FROZEN_STATES:
+                    return False
     return True

@@ -18,6 +18,8 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
+import psutil
+
 from dynamo.config import Durability
 from dynamo.toolkit.process.child import ChildProcess, python_command
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -243,9 +245,8 @@ class Daemon:
 
     def _list_workers(self) -> list[int]:
         """Return the running node's child processes."""
-        with suppress(OSError, CannotMeasure):
-            children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
-            return [*map(int, children.split())]
+        with suppress(psutil.NoSuchProcess, CannotMeasure):
+            return [child.pid for child in psutil.Process(self.pid).children()]
         return []
 
     def wipe(self) -> None:
@@ -356,6 +357,6 @@ def build_node_config(
 
 def _is_running(pid: int) -> bool:
     """Return whether a process may still hold its files; a zombie does not."""
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    with suppress(psutil.NoSuchProcess):
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     return False

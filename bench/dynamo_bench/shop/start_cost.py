@@ -1,14 +1,15 @@
 """Compare the CPU time and memory of an empty `dynamo-shop up` with those of a release."""
 
 import asyncio
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from dynamo_bench.harness.cluster import PYTHON, CannotMeasure
+from dynamo.limits import MIB
+from dynamo_bench.harness.cluster import PYTHON
 from dynamo_bench.harness.cpu import list_process_tree, read_cpu_s
+from dynamo_bench.harness.memory import read_proportional_bytes, read_resident_bytes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.releases import RELEASE, THIS, open_release
 from dynamo_bench.harness.rounds import run_rounds
@@ -48,9 +49,6 @@ async def compare_starts(revision: str, directory: Path | None) -> dict[str, Sta
 
 def read_cost(pids: Sequence[int]) -> StartCost:
     """Raises CannotMeasure."""
-    try:
-        text = "".join(Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids)
-    except OSError as error:
-        raise CannotMeasure(f"cannot read {error.filename}; this needs Linux") from None
-    pss, rss = (sum(map(int, re.findall(rf"\n{name}: +(\d+)", text))) for name in ("Pss", "Rss"))
-    return StartCost(read_cpu_s(pids), pss / 1024, rss / 1024)
+    pss_bytes = sum(map(read_proportional_bytes, pids))
+    rss_bytes = sum(map(read_resident_bytes, pids))
+    return StartCost(read_cpu_s(pids), pss_bytes / MIB, rss_bytes / MIB)

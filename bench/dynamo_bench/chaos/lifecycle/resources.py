@@ -5,18 +5,20 @@ exceeds its median in the middle third by at most an allowance. Medians ignore t
 and checkpoints.
 """
 
-import os
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+import psutil
+
 from dynamo.limits import MIB
 from dynamo_bench.chaos.lifecycle.waiting import Violation
-from dynamo_bench.harness.cluster import CannotMeasure, read_anonymous_bytes
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.logs import append_line
 from dynamo_bench.harness.machine import count_disk_bytes
+from dynamo_bench.harness.memory import read_anonymous_bytes
 
 MEMORY = "memory (MiB)"
 DESCRIPTORS = "descriptors"
@@ -73,12 +75,13 @@ class ResourceMeter:
     def sample_process(self, name: str, pid: int, elapsed_s: float) -> None:
         """Raises Violation if the process has exited."""
         try:
+            process = psutil.Process(pid)
             values = {
                 MEMORY: read_anonymous_bytes(pid) / MIB,
-                DESCRIPTORS: len(os.listdir(f"/proc/{pid}/fd")),
-                THREADS: len(os.listdir(f"/proc/{pid}/task")),
+                DESCRIPTORS: process.num_fds(),
+                THREADS: process.num_threads(),
             }
-        except (OSError, CannotMeasure) as error:
+        except (psutil.Error, CannotMeasure) as error:
             raise Violation(f"{name} cannot be sampled: {error}") from None
         for resource, value in values.items():
             self._record(name, resource, Sample(elapsed_s, value))

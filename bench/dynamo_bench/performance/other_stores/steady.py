@@ -28,12 +28,14 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import numpy as np
+import psutil
 from rich.table import Table
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.cluster import CannotMeasure, read_anonymous_bytes
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.performance.other_stores.adapter import (
     AdapterOptions,
@@ -204,12 +206,8 @@ async def _run_load(store: StoreAdapter, plan: SteadyPlan, put_share: float) -> 
 def _read_usage(pids: Sequence[int]) -> tuple[float, int, int]:
     """Return the processes' CPU seconds, and the bytes that they wrote to and read from disks."""
     cpu_s = read_cpu_s(pids)
-    counts: Counter[str] = Counter()
-    for pid in pids:
-        for line in Path(f"/proc/{pid}/io").read_text().splitlines():
-            name, _, count = line.partition(": ")
-            counts[name] += int(count)
-    return cpu_s, counts["write_bytes"], counts["read_bytes"]
+    counts = [psutil.Process(pid).io_counters() for pid in pids]
+    return cpu_s, sum(each.write_bytes for each in counts), sum(each.read_bytes for each in counts)
 
 
 def _list_costs(result: SteadyResult) -> tuple[float | None, ...]:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from dynamo_bench.harness.cluster import NODES, Cluster
 from dynamo_bench.harness.load import Load, ReadMode
 from dynamo_bench.harness.measure import LatencyStats
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.rounds import run_rounds
 from dynamo_bench.performance.baseline.targets import CaseWorkload
@@ -169,7 +170,8 @@ async def _sustained_puts(
         load.measure("put", concurrency=CONCURRENCY, seconds=plan.sustained_s)
     )
     while not running.done():
-        peak = _max_by_key(peak, cluster.anonymous_bytes())
+        sizes = map(read_anonymous_bytes, cluster.pids)
+        peak = _max_by_key(peak, dict(zip(cluster.names, sizes, strict=True)))
         await asyncio.wait([running], timeout=MEMORY_SAMPLE_S)
     return await running, peak
 

@@ -20,7 +20,7 @@ async def measure_idle_percent(seconds: float, directory: Path | None) -> float:
         await asyncio.sleep(SETTLE_S)
         pids = list_process_tree(shop.facts["pid"])
         if len(pids) < len(shop.names):
-            raise CannotMeasure(f"found only {len(pids)} of the shop's processes in /proc")
+            raise CannotMeasure(f"found only {len(pids)} of the shop's processes")
         used_s, started_s = read_cpu_s(pids), time.monotonic()
         await asyncio.sleep(seconds)
         return 100 * (read_cpu_s(pids) - used_s) / (time.monotonic() - started_s)

@@ -2,9 +2,10 @@
 
 import asyncio
 from contextlib import suppress
-from pathlib import Path
 
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.cpu import list_process_tree
+from dynamo_bench.harness.memory import read_proportional_bytes
 
 INTERVAL_S = 3.0
 
@@ -22,9 +23,8 @@ class MemoryWatch:
 
     def _measure_bytes(self) -> int:
         """Sum the proportional set sizes, which count a shared page once."""
-        total_kib = 0
+        total_bytes = 0
         for pid in list_process_tree(self._pid):
-            with suppress(OSError):
-                lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-                total_kib += sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
-        return total_kib * 1024
+            with suppress(CannotMeasure):  # It has just exited.
+                total_bytes += read_proportional_bytes(pid)
+        return total_bytes

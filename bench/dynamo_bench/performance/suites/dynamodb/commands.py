@@ -15,7 +15,8 @@ from rich.console import RenderableType
 from dynamo.toolkit.process.extras import format_install_line
 from dynamo.toolkit.process.ports import reserve_port
 from dynamo_bench.harness import output
-from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster
+from dynamo_bench.harness.memory import read_peak_bytes
 from dynamo_bench.harness.options import Directory, Json, Release, Rounds, Seconds, refuse_options
 from dynamo_bench.harness.releases import build_release_table, open_release
 from dynamo_bench.harness.retail.dataset import SAMPLE, Invoice, group_invoices, read_rows
@@ -149,7 +150,7 @@ def dynamodb_retail(
         async with Cluster(directory, dynamodb_port=port) as cluster:
             load_s = await asyncio.to_thread(load, f"http://{HOST}:{port}", invoices)
             report = await asyncio.to_thread(verify, f"http://{HOST}:{port}", invoices)
-            return load_s, report, read_status_bytes(cluster.gateway_pid, "VmHWM")
+            return load_s, report, read_peak_bytes(cluster.gateway_pid)
 
     load_s, report, peak_bytes = uvloop.run(
         run_drill(invoices, directory, typer.echo) if drill else run()

@@ -15,10 +15,11 @@ from statistics import median
 from typing import NamedTuple
 
 from dynamo.toolkit.process.ports import reserve_port
-from dynamo_bench.harness.cluster import CannotMeasure, Cluster, read_status_bytes
+from dynamo_bench.harness.cluster import CannotMeasure, Cluster
 from dynamo_bench.harness.cpu import read_cpu_s
 from dynamo_bench.harness.dynamodb import Connection
 from dynamo_bench.harness.measure import closed_loop
+from dynamo_bench.harness.memory import read_peak_bytes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.harness.rounds import compute_median_ratios, run_rounds
 from dynamo_bench.performance.other_stores.adapter import HOST
@@ -200,7 +201,7 @@ async def compare(plan: Plan) -> Result:
             pids = group.pids
         servers = gateway, _Server(plan.reference, their_port, pids, plan, requests)
         samples = await _run_rounds(servers, plan)
-        return Result(samples, read_status_bytes(cluster.gateway_pid, "VmHWM"))
+        return Result(samples, read_peak_bytes(cluster.gateway_pid))
 
 
 async def _run_rounds(servers: Sequence[_Server], plan: Plan) -> dict[str, dict[str, list[Sample]]]:

@@ -11,7 +11,8 @@ from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.operator import CommandFailed
 from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.runner import run_in_temporary_directory
-from dynamo_bench.harness.cluster import CannotMeasure, read_status_bytes
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.memory import read_peak_bytes
 from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.performance.suites.dynamodb.retail import TABLE, Report, load, verify
 
@@ -57,7 +58,7 @@ async def run_drill(
         announce("match the totals")
         report = await asyncio.to_thread(verify, endpoint, invoices)
         cluster.check_processes()
-        return load_s, report, read_status_bytes(gateway.require_running().pid, "VmHWM")
+        return load_s, report, read_peak_bytes(gateway.require_running().pid)
 
     try:
         return await run_in_temporary_directory(parent, execute)

@@ -23,8 +23,8 @@ from dynamo.storage.offline import read_store
 from dynamo.storage.port import EngineOptions
 from dynamo.strong.gc.due_times import find_acceptor_due
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.cluster import read_anonymous_bytes
 from dynamo_bench.harness.measure import closed_loop, compute_stats
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites.large.cluster import LargeCluster
 from dynamo_client import RAW, DynamoError, OutcomeUnknown, StrongTable, Table, connect

@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, read_anonymous_bytes
+from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.network.addresses import NodeAddress
 from dynamo_bench.harness.nodes import STRICT, TABLES, Daemon, NodeGroup
 from dynamo_client import RAW, Database, StrongTable, Table, connect
@@ -110,7 +111,7 @@ class LargeCluster:
             for node in self.nodes.by_name.values():
                 try:
                     self.peak_bytes = max(self.peak_bytes, read_anonymous_bytes(node.pid))
-                except OSError, CannotMeasure:
+                except CannotMeasure:
                     continue  # The node is down.
             await asyncio.sleep(POLL_S)
 

@@ -5,8 +5,9 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-from dynamo_bench.harness.cluster import CannotMeasure, read_anonymous_bytes
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.machine import count_disk_bytes
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.nodes import Daemon
 
 MEMORY_INTERVAL_S, DISK_INTERVAL_S = 0.1, 1.0
@@ -23,7 +24,7 @@ class Meter:
     async def watch_memory(self) -> None:
         while True:
             for node in self.nodes:
-                with suppress(OSError, CannotMeasure):  # The node is down.
+                with suppress(CannotMeasure):  # The node is down.
                     self.memory_bytes |= Counter({node.name: read_anonymous_bytes(node.pid)})
             await asyncio.sleep(MEMORY_INTERVAL_S)
 
