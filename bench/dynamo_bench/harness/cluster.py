@@ -1,4 +1,4 @@
-"""Run `dynamo-node up` in a temporary directory for a benchmark."""
+"""Run `dynamo-node up`, or the shop's `up`, in a temporary directory for a benchmark."""
 
 import asyncio
 import json
@@ -9,15 +9,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 # Client processes load this module on the last release too, so import only what that has.
 from dynamo.toolkit.inputs.yaml_files import read_yaml
 from dynamo.toolkit.process.child import ChildProcess, describe_exit, tie_to_parent
 from dynamo.toolkit.process.ports import find_base_port
 from dynamo.wire.tls import Tls
+from dynamo_bench.harness.logs import append_line
 
 NODES = 3
 PORTS = range(21_000, 30_000, 300)
@@ -34,8 +37,66 @@ class CannotMeasure(Exception):
     """A benchmark could not be set up or completed."""
 
 
-class Cluster:
-    """Durable nodes. Leaving the context stops them and deletes their data."""
+class UpProcess(ABC):
+    """An `up` command. Leaving the context stops it and deletes its data."""
+
+    def __init__(self, parent: Path | None, prefix: str, log: Path | None = None) -> None:
+        """`parent` and `prefix` are those of the temporary directory. `log` gets all output."""
+        self._parent = parent
+        self._prefix = prefix
+        self._log = log
+        self._process: ChildProcess | None = None
+        self.facts: dict[str, Any] = {}
+        """The content of the ready file."""
+
+    async def __aenter__(self) -> Self:
+        self._path = Path(tempfile.mkdtemp(prefix=self._prefix, dir=self._parent))
+        try:
+            await self._create()
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            if self._process is not None and self._process.status is None:
+                await self.stop()
+        finally:
+            await asyncio.to_thread(shutil.rmtree, self._path, ignore_errors=True)
+
+    @property
+    def data(self) -> Path:
+        """The `--data` directory."""
+        return self._path / "data"
+
+    def log_tail(self) -> str:
+        """Return the last lines of output."""
+        return self._process.output_tail() if self._process else ""
+
+    @abstractmethod
+    async def stop(self) -> None:
+        """Stop it and keep its data. Raises CannotMeasure."""
+
+    @abstractmethod
+    async def _create(self) -> None:
+        """Start it on the empty directory. Raises CannotMeasure."""
+
+    async def _run_up(
+        self, program: Sequence[str], options: Sequence[str], timeout_s: float
+    ) -> float:
+        """Return the seconds until it was ready. Raises CannotMeasure."""
+        ready_file = self._path / "ready.json"
+        files = "--data", str(self.data), "--ready-file", str(ready_file)
+        command = tie_to_parent((*program, "up", *files, *options))
+        started_s = time.perf_counter()
+        self._process = ChildProcess(command, on_stderr=partial(append_line, self._log))
+        self.facts = await wait_until_ready(self._process, ready_file, timeout_s)
+        return time.perf_counter() - started_s
+
+
+class Cluster(UpProcess):
+    """Durable nodes."""
 
     def __init__(
         self,
@@ -52,54 +113,31 @@ class Cluster:
 
         `preset` replaces the timing preset of `up`.
         """
-        self._parent, self._authorizes, self._nodes = directory, authorizes, nodes
+        super().__init__(directory, "dynamo-bench-")
+        self._authorizes, self._nodes = authorizes, nodes
         self._dynamodb_port, self._python = dynamodb_port, python
         self._node_limits, self._preset = node_limits or {}, preset
-        self._process: ChildProcess | None = None
-        self._details: dict[str, Any] = {}
         self._has_killed = False
-
-    async def __aenter__(self) -> Cluster:
-        self._path = Path(tempfile.mkdtemp(prefix="dynamo-bench-", dir=self._parent))
-        self._port = free_base_port(nodes=self._nodes)
-        try:
-            if self._dynamodb_port is not None:
-                # `up --dynamodb-port` encrypts a new cluster, unlike the other stores.
-                await self._run_up([])
-                await self.stop()
-            await self.start()
-        except BaseException:
-            await self._remove()
-            raise
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self._remove()
 
     @property
     def seeds(self) -> str:
         """Comma-separated node addresses."""
-        return ",".join(self._details["seeds"])
+        return ",".join(self.facts["seeds"])
 
     @property
     def pids(self) -> list[int]:
         """The nodes' process ids."""
-        return [node["pid"] for node in self._details["nodes"]]
+        return [node["pid"] for node in self.facts["nodes"]]
 
     @property
     def names(self) -> list[str]:
         """The nodes' names, in the order of `pids`."""
-        return [node["name"] for node in self._details["nodes"]]
+        return [node["name"] for node in self.facts["nodes"]]
 
     @property
     def gateway_pid(self) -> int:
         """The process id of the gateway on `dynamodb_port`."""
-        return int(self._details["dynamodb"]["pid"])
-
-    @property
-    def data(self) -> Path:
-        """The directory that contains each node's directory."""
-        return self._path / "data"
+        return int(self.facts["dynamodb"]["pid"])
 
     @property
     def certificates(self) -> Path:
@@ -108,12 +146,12 @@ class Cluster:
 
     def addresses(self, port: str) -> list[tuple[str, int]]:
         """Return each node's host, with its `grpc_port` or `metrics_port`."""
-        return [(node["address"], node[port]) for node in self._details["nodes"]]
+        return [(node["address"], node[port]) for node in self.facts["nodes"]]
 
     async def start(self) -> float:
         """Start all nodes and return the seconds until they were ready."""
         port = self._dynamodb_port
-        return await self._run_up([] if port is None else ["--dynamodb-port", str(port)])
+        return await self._start_nodes([] if port is None else ["--dynamodb-port", str(port)])
 
     async def stop(self) -> None:
         """Stop all nodes cleanly. Raises CannotMeasure if that failed."""
@@ -121,8 +159,7 @@ class Cluster:
         expected, self._has_killed = int(self._has_killed), False  # `up` reports a dead node with 1
         if (status := await self._process.stop(STOP_TIMEOUT_S)) != expected:
             raise CannotMeasure(
-                f"the cluster did not stop cleanly ({describe_exit(status)}):\n"
-                + self._process.output_tail()
+                f"the cluster did not stop cleanly ({describe_exit(status)}):\n{self.log_tail()}"
             )
 
     def kill_first_node(self) -> None:
@@ -130,16 +167,17 @@ class Cluster:
         os.kill(self.pids[0], signal.SIGKILL)
         self._has_killed = True
 
-    async def _run_up(self, options: list[str]) -> float:
-        ready_file = self._path / "ready.json"
-        ready_file.unlink(missing_ok=True)
-        options = [*options, *self._cluster_options(), "--data", str(self.data)]
-        options += ["--ready-file", str(ready_file), "--no-restart"]
-        started_s = time.perf_counter()
-        command = (*self._python, "-m", "dynamo_node", "up", *options)
-        self._process = ChildProcess(tie_to_parent(command))
-        self._details = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
-        return time.perf_counter() - started_s
+    async def _create(self) -> None:
+        self._port = free_base_port(nodes=self._nodes)
+        if self._dynamodb_port is not None:
+            # `up --dynamodb-port` encrypts a new cluster, unlike the other stores.
+            await self._start_nodes([])
+            await self.stop()
+        await self.start()
+
+    async def _start_nodes(self, options: list[str]) -> float:
+        options = [*options, *self._cluster_options(), "--no-restart"]
+        return await self._run_up((*self._python, "-m", "dynamo_node"), options, START_TIMEOUT_S)
 
     def _cluster_options(self) -> list[str]:
         options = ["--nodes", str(self._nodes), "--port", str(self._port)]
@@ -158,13 +196,6 @@ class Cluster:
             config["security"] = {"tls": tls, "authorization": "required"}
         file.write_text(json.dumps(config), "utf-8")
         return ["--config", str(file)]
-
-    async def _remove(self) -> None:
-        try:
-            if self._process is not None and self._process.status is None:
-                await self.stop()
-        finally:
-            shutil.rmtree(self._path, ignore_errors=True)
 
 
 def run_node_command(*arguments: str, python: Sequence[str] = PYTHON) -> str:

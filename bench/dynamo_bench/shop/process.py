@@ -3,17 +3,12 @@
 import asyncio
 import json
 import os
-import shutil
 import signal
-import tempfile
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
-from typing import Any
 
-from dynamo.toolkit.process.child import ChildProcess, python_command, tie_to_parent
-from dynamo_bench.harness.cluster import CannotMeasure, free_base_port, wait_until_ready
-from dynamo_bench.harness.logs import append_line
+from dynamo.toolkit.process.child import python_command
+from dynamo_bench.harness.cluster import CannotMeasure, UpProcess, free_base_port
 
 NODES = ("n1", "n2", "n3")
 FIRST_NODE = -500
@@ -23,8 +18,8 @@ START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 60.0
 
 
-class ShopProcess:
-    """A supervised shop. Leaving the context stops it and deletes its data."""
+class ShopProcess(UpProcess):
+    """A supervised shop."""
 
     def __init__(
         self,
@@ -39,40 +34,18 @@ class ShopProcess:
         `executable` is the `dynamo-shop` of another installation, and `python` the command that
         runs another checkout. `log` gets all output.
         """
+        super().__init__(directory, "dynamo-shop-", log)
         self._command = [str(executable)] if executable else python_command("dynamo_shop")
         self._python, self._port = python, 0
-        self._options, self._parent, self._log = options, directory, log
-        self._process: ChildProcess | None = None
-        self.facts: dict[str, Any] = {}
-        """The content of the ready file."""
-
-    async def __aenter__(self) -> ShopProcess:
-        self._path = Path(tempfile.mkdtemp(prefix="dynamo-shop-", dir=self._parent))
-        try:
-            await self.start(self._python)
-            return self
-        except BaseException:
-            await self.__aexit__()
-            raise
-
-    async def __aexit__(self, *_: object) -> None:
-        try:
-            await self.stop()
-        finally:
-            await asyncio.to_thread(shutil.rmtree, self._path, ignore_errors=True)
+        self._options = options
 
     async def start(self, python: Sequence[str] = ()) -> None:
         """Start on the same data, from now on with `python` if given. Raises CannotMeasure."""
         if python:
             self._command = [*python, "-m", "dynamo_shop"]
         self._port = self._port or free_base_port(PORT_GROUPS, PORTS_EACH) - FIRST_NODE
-        ready_file = self._path / "ready.json"
-        options = ["--port", str(self._port), "--data", str(self._path / "data"), *self._options]
-        command = [*self._command, "up", "--ready-file", str(ready_file), *options]
-        self._process = ChildProcess(
-            tie_to_parent(command), on_stderr=partial(append_line, self._log)
-        )
-        self.facts = await wait_until_ready(self._process, ready_file, START_TIMEOUT_S)
+        options = "--port", str(self._port), *self._options
+        await self._run_up(self._command, options, START_TIMEOUT_S)
 
     async def stop(self) -> None:
         """Stop the shop and keep its data. Raises CannotMeasure."""
@@ -90,7 +63,7 @@ class ShopProcess:
 
     def kill(self, name: str, signal_number: int = signal.SIGKILL) -> bool:
         """Send a signal to a service or node. Return False if it is not running."""
-        run, store = Path(self.facts["run"]), self._path / "data" / "store"
+        run, store = Path(self.facts["run"]), self.data / "store"
         try:
             if name in NODES:
                 pid = int((store / name / "node.pid").read_text())
@@ -106,6 +79,5 @@ class ShopProcess:
         assert self._process is not None, "the shop was never started"
         return await asyncio.wait_for(self._process.wait(), STOP_TIMEOUT_S)
 
-    def log_tail(self) -> str:
-        """Return the last lines of output."""
-        return self._process.output_tail() if self._process else ""
+    async def _create(self) -> None:
+        await self.start(self._python)
