@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -96,8 +97,8 @@ class MeasuredShop:
         """Return every imported product with its stock, and an order's lines and total."""
         order = await self._call("order.GetOrder", order_id=order_id)
         state = [list(order.lines), order.total]
-        for start in range(0, self._products, 50):
-            ids = [f"p{number}" for number in range(start, start + 50)]
+        for numbers in batched(range(self._products), 50, strict=False):
+            ids = [f"p{number}" for number in numbers]
             state += (await self._call("catalog.BatchGetProducts", product_ids=ids)).products
             stocks = (await self._call("inventory.GetAvailability", product_ids=ids)).stocks
             state += [(each.available, each.on_hand + each.sold) for each in stocks]

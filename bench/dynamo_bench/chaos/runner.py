@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import SystemRandom
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import typer
 import uvloop
@@ -16,8 +16,7 @@ from dynamo_bench.chaos.checks.verdicts import Verdict
 from dynamo_bench.chaos.report import show_verdicts
 from dynamo_bench.harness import output
 
-T = TypeVar("T")
-Execute = Callable[[Path, AsyncExitStack], Awaitable[T]]
+type Execute[T] = Callable[[Path, AsyncExitStack], Awaitable[T]]
 """Runs a scenario in a directory. What it pushes on the stack is stopped afterwards."""
 
 SEED_MAX = 1 << 32
@@ -37,7 +36,9 @@ class Runner:
         for line in text.splitlines():
             self.out.print(line, style="dim", soft_wrap=True)
 
-    def run(self, execute: Execute[T], *, holds: Callable[[T], bool], keep_data: bool = False) -> T:
+    def run[T](
+        self, execute: Execute[T], *, holds: Callable[[T], bool], keep_data: bool = False
+    ) -> T:
         """Run a scenario in a new directory. Raises its first error.
 
         After an error or a result that does not hold, the logs stay, and with `keep_data` all else.

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from itertools import accumulate
+from itertools import accumulate, batched
 from random import Random
 from statistics import quantiles
 from typing import Annotated, Any
@@ -81,8 +81,7 @@ class _Run:
 
     async def load(self, count: int) -> None:
         before = await self._wait_for_index(0)
-        for start in range(0, count, BATCH):
-            numbers = range(start, min(start + BATCH, count))
+        for numbers in batched(range(count), BATCH, strict=False):
             await self._put(*map(self._generator.build_product, numbers))
         await self._wait_for_index(before + count)
 

@@ -7,7 +7,7 @@ reads, but never triggers read repair, so auditing changes nothing.
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
-from itertools import count
+from itertools import batched, count
 from typing import Any, NamedTuple
 
 from dynamo.messages.kv import (
@@ -120,8 +120,7 @@ class Auditor:
     async def read_node(self, node: str, refs: Sequence[KeyRef]) -> dict[KeyRef, ReplicaRead]:
         """Read keys from one node, omitting those that it rejects or does not answer."""
         reads: dict[KeyRef, ReplicaRead] = {}
-        for first in range(0, len(refs), BATCH):
-            batch = refs[first : first + BATCH]
+        for batch in batched(refs, BATCH, strict=False):
             answers = await asyncio.gather(*(self._read_replica(node, ref) for ref in batch))
             reads |= {p: read for p, read in zip(batch, answers, strict=True) if read is not None}
         return reads

@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from itertools import count
+from itertools import batched, count
 from random import Random
 from typing import Any, NamedTuple
 
@@ -92,8 +92,8 @@ class Neighbour:
     async def _measure_capacity(self, seconds: float) -> Reply:
         """Every key is written first, because a new one costs more than an overwrite."""
         table = self._db.strong(STRONG)
-        for first in range(0, KEYS, BATCH_KEYS):
-            writes = [(str(number), b"") for number in range(first, first + BATCH_KEYS)]
+        for numbers in batched(range(KEYS), BATCH_KEYS, strict=False):
+            writes = [(str(number), b"") for number in numbers]
             await table.batch_put(writes, timeout_ms=10_000)
         put = partial(self._put_strong, table)
         return (await closed_loop([put] * CAPACITY_IN_FLIGHT, seconds)).as_json()

@@ -22,6 +22,7 @@ from array import array
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from itertools import batched
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -149,14 +150,16 @@ async def _measure_case(
 async def _fill(store: StoreAdapter, plan: SteadyPlan) -> None:
     value = os.urandom(plan.value_bytes)
 
-    async def write(first: int) -> None:
-        keys = [b"u%d" % number for number in range(first, min(first + FILL_KEYS, plan.keys))]
+    async def write(numbers: Sequence[int]) -> None:
+        keys = [b"u%d" % number for number in numbers]
         if store.batching is None:
             await for_each(keys, lambda key: store.put(key, value), in_flight=FILLS_IN_FLIGHT)
         else:
             await store.batching.put(keys, value)
 
-    await for_each(range(0, plan.keys, FILL_KEYS), write, in_flight=FILLS_IN_FLIGHT)
+    await for_each(
+        batched(range(plan.keys), FILL_KEYS, strict=False), write, in_flight=FILLS_IN_FLIGHT
+    )
 
 
 async def _run_load(store: StoreAdapter, plan: SteadyPlan, put_share: float) -> SteadyResult:

@@ -10,7 +10,7 @@ import time
 from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rich.console import Console
 from rich.text import Text
@@ -24,7 +24,6 @@ from dynamo_client import OutcomeUnknown, Unavailable
 Line = tuple[int | str, ...]
 """A cart's entry: the line's number within its invoice, then the fields of its row."""
 
-T = TypeVar("T")
 
 RETRY_TIMEOUT_S = 120.0
 """How long one line is retried."""
@@ -152,7 +151,7 @@ class Replayer:
 
         return await self._retry(query) == "applied"
 
-    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         deadline = time.monotonic() + self._retry_timeout_s
         while True:
             try:

@@ -10,6 +10,7 @@ receive only the missing quantities.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import batched
 
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.retail.accounts import Line, Order, OrderTotals
@@ -39,7 +40,7 @@ class RetailTables:
         """Write orders and update stock. `orders` must always start at the file's first line."""
         done = 0
         for chunk in _split_chunks(orders):
-            batches = (chunk[at : at + BATCH] for at in range(0, len(chunk), BATCH))
+            batches = batched(chunk, BATCH, strict=False)
             await for_each(batches, self._put, in_flight=BATCHES_IN_FLIGHT)
 
             moves: dict[str, list[tuple[int, int]]] = defaultdict(list)
@@ -80,7 +81,7 @@ class RetailTables:
         totals.carts = {cart.key.decode(): cart.value async for cart in self.carts.scan()}
         return totals
 
-    async def _put(self, orders: list[Order]) -> None:
+    async def _put(self, orders: Sequence[Order]) -> None:
         written = await self.orders.batch_put(
             (order.customer, (order.country, order.lines), None, f"{order.time} {order.invoice}")
             for order in orders

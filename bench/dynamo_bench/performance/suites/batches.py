@@ -7,7 +7,7 @@ writes. The result is the median of the per-round ratios.
 import itertools
 import os
 from collections.abc import Callable, Mapping, Sequence
-from itertools import product
+from itertools import batched, product
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -53,8 +53,7 @@ class BatchLoad:
 
     async def fill(self) -> None:
         """Write every key once."""
-        for first in range(0, len(self._names), BATCH_ITEMS):
-            names = self._names[first : first + BATCH_ITEMS]
+        for names in batched(self._names, BATCH_ITEMS, strict=False):
             items: list[Any] = await self._table.batch_get(names)
             raise_first_error(items)
             self._contexts |= {k: item.context for k, item in zip(names, items, strict=True)}
@@ -77,7 +76,7 @@ class BatchLoad:
 
         return operate
 
-    async def _put(self, names: list[bytes]) -> None:
+    async def _put(self, names: Sequence[bytes]) -> None:
         writes = [(name, self._value, self._contexts[name]) for name in names]
         after = await self._table.batch_put(writes)
         raise_first_error(after)

@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from itertools import product
+from itertools import batched, product
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -61,7 +61,7 @@ async def measure(rounds: int, seconds: float, value_bytes: int, directory: Path
     def build_value() -> dict[str, bytes]:
         return {"v": os.urandom(value_bytes)}  # An unchanged transactional item is not written.
 
-    async def call(table: Any, operation: str, chosen: list[str]) -> None:
+    async def call(table: Any, operation: str, chosen: Sequence[str]) -> None:
         if operation == "get":
             await table.get(chosen[0])
         elif operation == "put":
@@ -83,8 +83,8 @@ async def measure(rounds: int, seconds: float, value_bytes: int, directory: Path
         await db.transactions.create_table("items")
         handles = db.table("session"), db.strong("ledger"), db.transactions.table("items")
         tables = dict(zip(KINDS, handles, strict=True))
-        for table, first in product(handles, range(0, KEYS, BATCH_ITEMS)):
-            await call(table, "batch put", keys[first : first + BATCH_ITEMS])
+        for table, batch in product(handles, batched(keys, BATCH_ITEMS, strict=False)):
+            await call(table, "batch put", batch)
         return await run_rounds(
             rounds,
             product(OPERATIONS, KINDS),

@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -85,8 +86,8 @@ async def create_table(db: Database, kind: str) -> None:
 async def write_items(
     db: Database, kind: str, numbers: Sequence[int], draw_value: Callable[[], Any]
 ) -> None:
-    async def put_batch(start: int) -> None:
-        writes = [(f"k{n}", draw_value()) for n in numbers[start : start + BATCH_ITEMS]]
+    async def put_batch(batch: Sequence[int]) -> None:
+        writes = [(f"k{n}", draw_value()) for n in batch]
         results: Sequence[object]
         if kind == "crdt":
             puts = (db.table(TABLE).map(key).register("v").put(value) for key, value in writes)
@@ -97,4 +98,4 @@ async def write_items(
             results = await (db.strong if kind == "strong" else db.table)(TABLE).batch_put(writes)
         raise_first_error(results)
 
-    await for_each(range(0, len(numbers), BATCH_ITEMS), put_batch, in_flight=4)
+    await for_each(batched(numbers, BATCH_ITEMS, strict=False), put_batch, in_flight=4)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
@@ -244,11 +244,12 @@ class _Work:
             pause_s = min(max(half_s, SCRAPE_S_MIN), SCRAPE_S_MAX)
 
     async def _write(self, batch_put: Callable[..., Awaitable[Sequence[Any]]]) -> None:
-        keys, value = self._plan.keys, b"v" * self._plan.value_bytes
+        value = b"v" * self._plan.value_bytes
 
-        async def write_batch(first: int) -> None:
-            ids = [str(next(self._numbers)) for _ in range(min(BATCH_KEYS, keys - first))]
+        async def write_batch(batch: Sequence[int]) -> None:
+            ids = [str(next(self._numbers)) for _ in batch]
             writes = [(id, {"id": id, "value": value}) for id in ids]
             raise_first_error(await batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
-        await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
+        batches = batched(range(self._plan.keys), BATCH_KEYS, strict=False)
+        await for_each(batches, write_batch, in_flight=BATCHES_IN_FLIGHT)

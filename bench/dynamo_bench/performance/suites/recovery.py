@@ -8,9 +8,10 @@ import asyncio
 import os
 import shutil
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime, timedelta
+from itertools import batched
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -168,12 +169,12 @@ class _Run:
     async def _load(self, db: Database, keys: int) -> float:
         await db.create_table(BULK)
 
-        async def put_batch(start: int) -> None:
-            numbers = range(start, min(start + BATCH_ITEMS, keys))
+        async def put_batch(numbers: Sequence[int]) -> None:
             writes = [(f"k{number}", os.urandom(self._value_bytes)) for number in numbers]
             raise_first_error(await db.table(BULK).batch_put(writes))
 
-        return await _time(for_each(range(0, keys, BATCH_ITEMS), put_batch, in_flight=4))
+        batches = batched(range(keys), BATCH_ITEMS, strict=False)
+        return await _time(for_each(batches, put_batch, in_flight=4))
 
     async def _watch(self, db: Database) -> None:
         """Keep writing the time, and sample the latest restorable time about once a second."""

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+from collections.abc import Sequence
+from itertools import batched
 from pathlib import Path
 from random import Random
 from typing import Annotated
@@ -106,14 +108,13 @@ async def _write(cluster: Cluster, numbers: list[int], value_bytes: int, as_text
     async with connect(cluster.seeds, codec=RAW, timeout_ms=60_000) as db:
         table = db.table(TABLE)
 
-        async def put_batch(start: int) -> None:
-            batch = numbers[start : start + BATCH_ITEMS]
+        async def put_batch(batch: Sequence[int]) -> None:
             results = await table.batch_put(
                 [(f"user{n:08}", make_value(value_bytes)) for n in batch]
             )
             raise_first_error(results)
 
-        await for_each(range(0, len(numbers), BATCH_ITEMS), put_batch, in_flight=4)
+        await for_each(batched(numbers, BATCH_ITEMS, strict=False), put_batch, in_flight=4)
 
 
 def _make_orders(size: int) -> bytes:

@@ -10,7 +10,7 @@ No client reads the missed items. They are counted in n3's own store.
 import asyncio
 import time
 from collections.abc import Sequence
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -185,12 +185,12 @@ class _Scenario:
     async def _write(self, name: str, prefix: bytes, keys: int) -> None:
         table = self._db.strong(name) if name == STRONG else self._db.table(name)
 
-        async def write_batch(first: int) -> None:
-            numbers = range(first, min(first + BATCH_KEYS, keys))
+        async def write_batch(numbers: Sequence[int]) -> None:
             writes = [(b"%b %d" % (prefix, number), self._value) for number in numbers]
             raise_first_error(await table.batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
-        await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
+        batches = batched(range(keys), BATCH_KEYS, strict=False)
+        await for_each(batches, write_batch, in_flight=BATCHES_IN_FLIGHT)
 
     async def _count_held(self, table: str, prefix: bytes) -> int:
         def count_in_store() -> int:

@@ -7,8 +7,9 @@ as a difference and stops only that customer.
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from decimal import Decimal
+from itertools import batched
 from typing import Any, NamedTuple
 
 import grpc
@@ -197,7 +198,7 @@ class YearReplayer:
                 self._compare(f"customer {customer}, {id}", expected[id], ordered[id])
 
         await self._for_each(steps, compare, at_once)
-        for products in _split_chunks(sorted(plan.sold)):
+        for products in batched(sorted(plan.sold), 50, strict=False):
             request = inventory_pb2.GetAvailabilityRequest(product_ids=products)
             for stock in (await _call_with_retries(self._stock.GetAvailability, request)).stocks:
                 self._compare(stock.product_id, plan.sold[stock.product_id], STOCK - stock.on_hand)
@@ -264,8 +265,3 @@ def _money(amount: Decimal) -> common_pb2.Money:
 
 def _amount(money: common_pb2.Money) -> Decimal:
     return money.units + Decimal(money.nanos) / 1_000_000_000
-
-
-def _split_chunks(products: Sequence[str]) -> Iterator[Sequence[str]]:
-    for start in range(0, len(products), 50):
-        yield products[start : start + 50]

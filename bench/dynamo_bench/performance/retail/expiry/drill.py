@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import NoReturn
 
@@ -143,8 +144,8 @@ class _Drill:
         self._report(f"{self._reverted.name} is healthy")
 
     async def _write(self, visits: list[Visit]) -> None:
-        for start in range(0, len(visits), BATCH_VISITS):
-            batch, due_s = visits[start : start + BATCH_VISITS], time.monotonic() + SHORT_TTL_S / 2
+        for batch in batched(visits, BATCH_VISITS, strict=False):
+            due_s = time.monotonic() + SHORT_TTL_S / 2
             await self._for_each(batch, self._client.write)
             self._unread.put_nowait((due_s, [each for each in batch if each.ttl_s == SHORT_TTL_S]))
 
@@ -154,7 +155,9 @@ class _Drill:
             await asyncio.sleep(due_s - time.monotonic())
             await self._for_each(batch, self._client.verify)
 
-    async def _for_each(self, visits: list[Visit], do: Callable[[Visit], Awaitable[None]]) -> None:
+    async def _for_each(
+        self, visits: Sequence[Visit], do: Callable[[Visit], Awaitable[None]]
+    ) -> None:
         await for_each(visits, do, in_flight=self._in_flight)
 
     def _report(self, step: str) -> None:

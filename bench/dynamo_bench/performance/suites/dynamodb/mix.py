@@ -6,7 +6,7 @@ Items have ten attributes and about 400 bytes. Each partition key, and each valu
 
 import json
 from collections.abc import Iterator
-from itertools import cycle
+from itertools import batched, cycle
 from random import Random
 from typing import Any, NamedTuple
 
@@ -77,8 +77,7 @@ class Mix:
 
     def build_batches(self, table: str) -> Iterator[bytes]:
         """Yield the bodies of BatchWriteItem requests that write every item."""
-        for start in range(0, _ITEMS, _BATCH_ITEMS):
-            items = map(self._build_item, range(start, start + _BATCH_ITEMS))
+        for items in batched(map(self._build_item, range(_ITEMS)), _BATCH_ITEMS, strict=False):
             yield _encode(RequestItems={table: [{"PutRequest": {"Item": each}} for each in items]})
 
     def _build_puts(self, table: str, numbers: list[int]) -> list[bytes]:

@@ -10,7 +10,7 @@ from array import array
 from collections import Counter, deque
 from collections.abc import AsyncIterator
 from enum import StrEnum
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from random import Random
 from statistics import mean
@@ -165,7 +165,7 @@ def _check_growth(samples: list[_Sample]) -> list[Check]:
     checks, size = [], len(samples) // PERIODS
     for column, (name, unit) in enumerate(_FIGURES):
         values = [sample[column] for sample in samples]
-        means = [mean(values[at : at + size]) for at in range(0, len(values), size)]
+        means = [mean(period) for period in batched(values, size, strict=False)]
         for number, value in enumerate(means, 1):
             checks.append(Check(f"{name}, fifth {number}", value, unit, "", True))
         ratio, bound = means[-1] / max(means[PERIODS // 2], 1), f"≤ {GROWTH_MAX}"

@@ -11,7 +11,8 @@ import os
 import sys
 import time
 from collections import Counter
-from itertools import takewhile
+from collections.abc import Sequence
+from itertools import batched, takewhile
 from random import Random
 from typing import Any, NamedTuple
 
@@ -46,13 +47,13 @@ class SteadyLoad:
         self._running: asyncio.Task[None] | None = None
 
     async def fill(self) -> None:
-        async def put_batch(numbers: range) -> None:
-            table = self._strong if numbers.start < self._strong_keys else self._lww
+        async def put_batch(numbers: Sequence[int]) -> None:
+            table = self._strong if numbers[0] < self._strong_keys else self._lww
             writes = [(f"u{number}", self._value) for number in numbers]
             raise_first_error(await table.batch_put(writes, timeout_ms=FILL_TIMEOUT_MS))
 
         for keys in range(self._strong_keys), range(self._strong_keys, self._keys):
-            batches = (keys[first : first + FILL_KEYS] for first in range(0, len(keys), FILL_KEYS))
+            batches = batched(keys, FILL_KEYS, strict=False)
             await for_each(batches, put_batch, in_flight=FILLS_IN_FLIGHT)
 
     def start(self) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from statistics import median
 
@@ -34,8 +34,7 @@ async def measure_backfill(
         await db.create_table("plain", conflict_rule="lww")
         plain, table = db.table("plain"), db.transactions.table("indexed")
         await db.transactions.create_table("indexed")
-        for first in range(0, items, LOADED_AT_ONCE):
-            keys = map(str, range(first, min(first + LOADED_AT_ONCE, items)))
+        for keys in batched(map(str, range(items)), LOADED_AT_ONCE, strict=False):
             await asyncio.gather(*(table.put(key, {"id": key, "value": value}) for key in keys))
 
         async def measure(period: str) -> list[LatencyStats]:

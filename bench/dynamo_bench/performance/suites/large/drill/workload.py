@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from hashlib import shake_128
-from itertools import cycle
+from itertools import batched, cycle
 from pathlib import Path
 from random import Random
 
@@ -71,12 +71,12 @@ class Documents:
         table = db.table(TABLE, codec=RAW)
         size = max(1, min(BATCH_KEYS, BATCH_BYTES // self._dataset.value_bytes))
 
-        async def write(start: int) -> None:
-            keys = map(self._dataset.key, numbers[start : start + size])
+        async def write(batch: Sequence[int]) -> None:
+            keys = map(self._dataset.key, batch)
             items = [(key, self._build_value(key)) for key in keys]
             raise_first_error(await table.batch_put(items, timeout_ms=TIMEOUT_MS))
 
-        await for_each(range(0, len(numbers), size), write, in_flight=BATCHES_IN_FLIGHT)
+        await for_each(batched(numbers, size, strict=False), write, in_flight=BATCHES_IN_FLIGHT)
 
     def _build_value(self, key: bytes) -> bytes:
         return shake_128(key + bytes([key in self._changed])).digest(self._dataset.value_bytes)
