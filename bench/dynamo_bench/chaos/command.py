@@ -8,7 +8,7 @@ import typer
 from dynamo.config import Durability
 from dynamo_bench.chaos.gray import command as gray_command
 from dynamo_bench.chaos.gray.catalog import CHANGES, CLIENT_FAULTS, NODE_FAULTS
-from dynamo_bench.chaos.plan import MAXIMUM_S, ChaosPlan, Network
+from dynamo_bench.chaos.plan import MAXIMUM_S, ChaosPlan, ChaosResult, Network
 from dynamo_bench.chaos.report import as_json, show
 from dynamo_bench.chaos.run import ChaosRun
 from dynamo_bench.chaos.runner import Runner
@@ -136,15 +136,19 @@ def chaos(
         items=_default_items(schedule) if items is None else items,
         secure=secure,
     )
-    outcome = runner.run(
+
+    def report(result: ChaosResult) -> dict[str, object]:
+        facts = machine_facts()
+        if not json_output:
+            output.show_facts(runner.out, facts)
+            show(runner.out, result)
+        return {"machine": facts, **as_json(plan, result)}
+
+    runner.run_drill(
         lambda path, stack: ChaosRun(plan, runner.log, path).execute(stack),
-        holds=lambda outcome: outcome.holds,
+        report,
+        accepts_inconclusive=True,
     )
-    facts = machine_facts()
-    if not json_output:
-        output.show_facts(runner.out, facts)
-        show(runner.out, outcome)
-    runner.finish(outcome.holds, {"machine": facts, **as_json(plan, outcome)}, outcome.verdicts)
 
 
 def _build_schedule(

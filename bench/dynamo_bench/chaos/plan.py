@@ -1,6 +1,5 @@
 """The parameters and the result of a chaos run."""
 
-from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from dynamo.config import Durability
@@ -45,11 +44,3 @@ class ChaosResult(NamedTuple):
     end: FinalState
     health: Health | None
     """None if a node did not respond."""
-
-    @property
-    def holds(self) -> bool:
-        """Whether no check failed; inconclusive ones are accepted."""
-        return all(verdict.holds is not False for verdict in self.verdicts)
-
-
-Log = Callable[[str], None]

@@ -1,6 +1,6 @@
-"""Terminal and JSON output of a chaos run."""
+"""Terminal and JSON output of a chaos run. The other drills use its verdicts and counts too."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from rich.console import Console
 from rich.table import Table
@@ -38,6 +38,10 @@ def show(out: Console, outcome: ChaosResult) -> None:
 def show_verdicts(out: Console, verdicts: Sequence[Verdict]) -> None:
     for claim, holds, because in verdicts:
         out.print(MARKS[holds], Text(f" {claim}: {because}"), soft_wrap=True)
+
+
+def format_counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items()))
 
 
 def _summarize(outcome: ChaosResult) -> list[str]:

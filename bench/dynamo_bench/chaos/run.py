@@ -5,7 +5,7 @@ start ─▶ fill ─▶ measure capacity ─▶ load and faults ─▶ heal ─
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -21,10 +21,11 @@ from dynamo_bench.chaos.load import neighbour
 from dynamo_bench.chaos.load.cold_items import ColdItemsResult, merge_results
 from dynamo_bench.chaos.load.journal import KeyRef, load_journals
 from dynamo_bench.chaos.load.windows import count_outcomes, measure_fault, measure_windows
-from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult, Log
+from dynamo_bench.chaos.plan import ChaosPlan, ChaosResult
 from dynamo_bench.chaos.schedule import JOIN_COUNTS, NEIGHBOUR, Fault
 from dynamo_bench.harness.clients import ClientProcesses
 from dynamo_bench.harness.cluster import free_base_port
+from dynamo_bench.harness.logs import Log, add_timestamps
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
 from dynamo_bench.harness.network.conditions import NetworkConditions
@@ -150,10 +151,8 @@ class ChaosRun:
         return maximum, min(LOAD_SHARE * maximum, RATE_MAX)
 
     async def _run_load_and_faults(self, clients: ClientProcesses, rate: float) -> None:
-        until = time.monotonic() + HEALTHY_TIMEOUT_S
         # A node loads its HTTP server at the first request, which may therefore time out.
-        while await sample_counters(self._nodes) is None and time.monotonic() < until:
-            await asyncio.sleep(POLL_S)
+        await _poll(lambda: sample_counters(self._nodes), bool, HEALTHY_TIMEOUT_S)
         self._begin = time.monotonic() + LEAD_S
         async with asyncio.TaskGroup() as group:
             group.create_task(self._load(clients, rate))
@@ -195,11 +194,11 @@ class ChaosRun:
         if fault.kind == "full" and not self._ballast.is_possible:
             self._skipped.append(f"{fault.name}: not enough free disk space")
             return
-        if not await self._wait_healthy(HEALTHY_TIMEOUT_S):
+        if not await self._wait_healthy():
             self._skipped.append(f"{fault.name}: the cluster had not recovered")
             return
         self._postpone(fault.at_s)
-        self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
+        add_timestamps(self._log, self._begin)(f"{fault.name}{fault.detail}")
         done = asyncio.Event()
         async with asyncio.TaskGroup() as group:
             watch = group.create_task(self._watch(fault, done))
@@ -232,12 +231,12 @@ class ChaosRun:
         began = time.monotonic()
         self._faults.heal()
         await self._nodes.start()
-        await self._wait_healthy(HEALTHY_TIMEOUT_S)
+        await self._wait_healthy()
         unknown = sum(int(answer["unknown"]) for answer in await clients.all(do="resolve"))
         self._log("waiting for replicas to converge")
-        differing = await self._wait_converged(CONVERGED_S)
+        differing = await _poll(self._auditor.count_divergent, lambda keys: keys == 0, CONVERGED_S)
         seconds = None if differing else time.monotonic() - began
-        hints = await self._wait_hints_delivered(CONVERGED_S)
+        hints = await _poll(self._nodes.hints, lambda hints: hints == 0, CONVERGED_S)
         items = await self._verify_cold_items(clients)
         replicas = await self._auditor.read_all()
         statuses = await self._nodes.stop()
@@ -245,20 +244,6 @@ class ChaosRun:
         unreadable = sum(not read for read in replicas.values())
         end = FinalState(unknown, differing, silent, unreadable, seconds, statuses, hints, items)
         return end, {ref: _records(read) for ref, read in replicas.items()}
-
-    async def _wait_converged(self, timeout_s: float) -> int:
-        """Return the number of keys that still differ."""
-        until = time.monotonic() + timeout_s
-        while (differing := await self._auditor.count_divergent()) and time.monotonic() < until:
-            await asyncio.sleep(POLL_S)
-        return differing
-
-    async def _wait_hints_delivered(self, timeout_s: float) -> int | None:
-        """Return the number of hints that remain."""
-        until = time.monotonic() + timeout_s
-        while (remaining := await self._nodes.hints()) != 0 and time.monotonic() < until:
-            await asyncio.sleep(POLL_S)
-        return remaining
 
     async def _verify_cold_items(self, clients: ClientProcesses) -> ColdItemsResult | None:
         if not self._plan.items:
@@ -268,11 +253,8 @@ class ChaosRun:
             [ColdItemsResult(**answer) for answer in await clients.all(do="verify_cold")]
         )
 
-    async def _wait_healthy(self, timeout_s: float) -> bool:
-        until = time.monotonic() + timeout_s
-        while not (healthy := await self._nodes.are_healthy()) and time.monotonic() < until:
-            await asyncio.sleep(POLL_S)
-        return healthy
+    async def _wait_healthy(self) -> bool:
+        return await _poll(self._nodes.are_healthy, bool, HEALTHY_TIMEOUT_S)
 
     def _ends(self) -> float:
         return self._begin + self._late_s + self._plan.schedule.seconds
@@ -304,6 +286,16 @@ class ChaosRun:
             "items": self._plan.items,
         }
         return ClientProcesses(LOAD, spec, self._plan.clients, self._directory)
+
+
+async def _poll[T](
+    read: Callable[[], Awaitable[T]], is_done: Callable[[T], bool], timeout_s: float
+) -> T:
+    """Return the first value that `is_done` accepts, or the last one after `timeout_s`."""
+    until = time.monotonic() + timeout_s
+    while not is_done(value := await read()) and time.monotonic() < until:
+        await asyncio.sleep(POLL_S)
+    return value
 
 
 async def _sleep_until(moment: float) -> None:

@@ -7,14 +7,15 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import SystemRandom
-from typing import NoReturn
+from typing import NoReturn, Protocol
 
 import typer
 import uvloop
 
-from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.chaos.checks.verdicts import Verdict, have_passed
 from dynamo_bench.chaos.report import show_verdicts
 from dynamo_bench.harness import output
+from dynamo_bench.harness.concurrency import find_first_error
 
 type Execute[T] = Callable[[Path, AsyncExitStack], Awaitable[T]]
 """Runs a scenario in a directory. What it pushes on the stack is stopped afterwards."""
@@ -22,6 +23,11 @@ type Execute[T] = Callable[[Path, AsyncExitStack], Awaitable[T]]
 SEED_MAX = 1 << 32
 _EVIDENCE = ("*.log", "*.yml", "journal-*", "*.pickle")
 """The logs, the configuration and the clients' histories."""
+
+
+class Judged(Protocol):
+    @property
+    def verdicts(self) -> Sequence[Verdict]: ...
 
 
 class Runner:
@@ -35,6 +41,24 @@ class Runner:
     def log(self, text: str) -> None:
         for line in text.splitlines():
             self.out.print(line, style="dim", soft_wrap=True)
+
+    def run_drill[T: Judged](
+        self,
+        execute: Execute[T],
+        report: Callable[[T], Mapping[str, object]],
+        *,
+        accepts_inconclusive: bool = False,
+    ) -> NoReturn:
+        """`run` a scenario, and `finish` with its verdicts.
+
+        `report` shows the result's figures, and returns them for JSON.
+        """
+
+        def holds(result: T) -> bool:
+            return have_passed(result.verdicts, accepts_inconclusive=accepts_inconclusive)
+
+        result = self.run(execute, holds=holds)
+        self.finish(holds(result), report(result), result.verdicts)
 
     def run[T](
         self, execute: Execute[T], *, holds: Callable[[T], bool], keep_data: bool = False
@@ -88,10 +112,7 @@ async def _execute[T](directory: Path, execute: Execute[T]) -> T:
         async with AsyncExitStack() as stack:
             return await execute(directory, stack)
     except BaseExceptionGroup as errors:
-        error: BaseException = errors
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        raise error from None
+        raise find_first_error(errors) from None
 
 
 def _delete_data(directory: Path) -> None:

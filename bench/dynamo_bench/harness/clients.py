@@ -1,7 +1,7 @@
 """Client subprocesses, controlled by JSON lines on stdin and stdout.
 
-Each runs `python -m MODULE SPEC`, where the module calls `serve`. It exits when stdin closes, so it
-cannot outlive its parent.
+Each runs `python -m MODULE SPEC`, where the module calls `run_load_process` or `serve`. It exits
+when stdin closes, so it cannot outlive its parent.
 """
 
 import asyncio
@@ -58,6 +58,11 @@ class ClientProcesses:
     async def all(self, **command: Any) -> list[Reply]:
         """Send a command to every process. Raises CannotMeasure if one has exited."""
         return await asyncio.gather(*(self._send(p, command) for p in self._processes))
+
+    async def ask(self, **command: Any) -> Reply:
+        """Like `all`, for a single process."""
+        (reply,) = await self.all(**command)
+        return reply
 
     async def _spawn(self, number: int) -> asyncio.subprocess.Process:
         spec = {**self._spec, "process": number, "processes": self._count}

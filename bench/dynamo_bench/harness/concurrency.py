@@ -36,6 +36,13 @@ async def _group() -> AsyncIterator[asyncio.TaskGroup]:
         raise errors.exceptions[0] from None
 
 
+def find_first_error(error: BaseException) -> BaseException:
+    """Return the first error that is not a group of others."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
 def raise_first_error(results: Iterable[object]) -> None:
     """Raise the first error among a batch's results."""
     for result in results:

@@ -153,6 +153,16 @@ class NodeGroup:
         statuses = await asyncio.gather(*(node.stop() for node in self._members))
         return [*statuses, *self.left]
 
+    async def stop_and_list_problems(self) -> list[str]:
+        """Stop all members. Describe each node that has logged an exception or ended badly."""
+        statuses = await self.stop()
+        exceptions = [
+            f"{name} logged an exception; its log ends with:\n{node.log_tail()}"
+            for name, node in self.by_name.items()
+            if node.has_logged_exception()
+        ]
+        return exceptions + [f"a node exited with status {each}" for each in statuses if each]
+
     @property
     def _members(self) -> list[Daemon]:
         return [self.by_name[name] for name in self.names]

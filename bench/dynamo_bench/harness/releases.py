@@ -84,7 +84,7 @@ async def measure_versions(
 
         async def measure(step: tuple[str, str]) -> Reply:
             case, version = step
-            return (await clients[version].all(case=case, seconds=seconds))[0]
+            return await clients[version].ask(case=case, seconds=seconds)
 
         steps = product(cases, versions)
         return await run_rounds(

@@ -10,6 +10,7 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.shop.buyers import Buyers, Wait
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
@@ -24,8 +25,6 @@ from dynamo_bench.shop.process import ShopProcess
 from dynamo_bench.shop.stubs import Stubs
 from dynamo_bench.shop.verdicts import build_verdicts
 from dynamo_protos.shop import provider_pb2_grpc, vault_pb2_grpc
-
-Log = Callable[[str], None]
 
 ARRIVING = 0.8
 """The share of the period in which customers arrive."""
@@ -56,10 +55,6 @@ class ShopChaosResult(NamedTuple):
     purchases: int
     verdicts: list[Verdict]
     waits: list[Wait]
-
-    @property
-    def holds(self) -> bool:
-        return all(verdict.holds for verdict in self.verdicts)
 
 
 async def run(plan: ShopChaosPlan, directory: Path | None, log: Log, logs: Path) -> ShopChaosResult:

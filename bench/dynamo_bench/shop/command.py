@@ -61,24 +61,25 @@ def chaos_shop(
     if zone and source is not None and source.name == "DEFAULT":
         units = math.ceil(0.6 * clients)
     plan = ShopChaosPlan(clients, units, 1 if zone else kills, seconds, runner.seed)
-    extra = {}
-    if zone:
-        outcome, availability = runner.run(
-            lambda logs, _: run_outage(plan, directory, runner.log, logs),
-            holds=lambda result: result[0].holds,
-        )
+    extra: dict[str, object] = {}
+
+    async def execute(logs: Path, _: object) -> ShopChaosResult:
+        if not zone:
+            return await run(plan, directory, runner.log, logs)
+        outcome, availability = await run_outage(plan, directory, runner.log, logs)
         extra["availability"] = _show_availability(out, availability)
-    else:
-        outcome = runner.run(
-            lambda logs, _: run(plan, directory, runner.log, logs),
-            holds=lambda result: result.holds,
+        return outcome
+
+    def report(outcome: ShopChaosResult) -> dict[str, object]:
+        killed = "a zone was" if zone else f"{len(outcome.kills)} processes were"
+        failures = sum(outcome.failures.values())
+        out.print(
+            f"{killed} killed, {failures:,} calls repeated; "
+            f"{outcome.purchases} purchases were tried"
         )
-    killed = "a zone was" if zone else f"{len(outcome.kills)} processes were"
-    failures = sum(outcome.failures.values())
-    out.print(
-        f"{killed} killed, {failures:,} calls repeated; {outcome.purchases} purchases were tried"
-    )
-    runner.finish(outcome.holds, _as_json(plan, outcome) | extra, outcome.verdicts)
+        return _as_json(plan, outcome) | extra
+
+    runner.run_drill(execute, report)
 
 
 def _show_availability(out: Console, availability: Availability) -> dict[str, object]:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from dynamo_bench.chaos.checks.verdicts import have_passed
 from dynamo_bench.shop.chaos import ShopChaosPlan, sell_out
 from dynamo_bench.shop.process import ShopProcess
 from dynamo_shop.cli.commands import app
@@ -26,7 +27,7 @@ async def test_local_shop_survives_kills_and_serves_every_command(tmp_path: Path
     async with ShopProcess("--stock", "5", "--apart", "checkout", directory=tmp_path) as shop:
         await _check_second_shop_fails(shop)
         outcome = await sell_out(QUICK, shop, print)
-        assert outcome.holds, outcome.verdicts
+        assert have_passed(outcome.verdicts), outcome.verdicts
         assert len(outcome.kills) == 2
         await _check_demo(shop)
         sold = int(outcome.verdicts[0].because.split()[0])  # a returned unit may sell again

@@ -4,8 +4,6 @@ Run it as `python -m mutations.region_drill ARGUMENTS`. A drill is slow, so each
 bugs that affect different tables.
 """
 
-import asyncio
-import json
 import os
 import sys
 import time
@@ -107,4 +105,4 @@ if __name__ == "__main__":
         if sys.argv[1] == "run":
             main(sys.argv[1:])
         else:
-            asyncio.run(client.main(json.loads(sys.argv[1])))
+            client.main()

@@ -1,6 +1,6 @@
 """Turns the results of a chaos run into pass, fail or inconclusive verdicts."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.health import Health
@@ -27,6 +27,10 @@ class Verdict(NamedTuple):
     claim: str
     holds: bool | None
     because: str
+
+
+def have_passed(verdicts: Iterable[Verdict], *, accepts_inconclusive: bool = False) -> bool:
+    return all(accepts_inconclusive if each.holds is None else each.holds for each in verdicts)
 
 
 class FinalState(NamedTuple):

@@ -1,11 +1,12 @@
 """The `chaos-dynamodb` command."""
 
-from collections import Counter
+from functools import partial
 from typing import Annotated
 
 import typer
 
-from dynamo_bench.chaos.dynamodb.run import NODES, DynamoDbRun
+from dynamo_bench.chaos.dynamodb.run import NODES, DynamoDbRun, Result
+from dynamo_bench.chaos.report import format_counts
 from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.chaos.schedule import CRASH, MEMBERS_KILL, draw_schedule
 from dynamo_bench.harness.names import node_names
@@ -31,16 +32,15 @@ def chaos_dynamodb(
     runner = Runner(seed, directory, as_json=json_output)
     schedule = draw_schedule(runner.seed, seconds, node_names(NODES), KINDS)
     runner.log(schedule.lines()[0])
-    result = runner.run(
+    runner.run_drill(
         lambda path, _: DynamoDbRun(schedule, gateways, path, runner.log).execute(),
-        holds=lambda result: result.holds,
+        partial(_report, runner),
     )
+
+
+def _report(runner: Runner, result: Result) -> dict[str, object]:
     out = runner.out
-    out.print(f"\nfaults: {_format_counts(result.faults)}", soft_wrap=True)
-    out.print(f"requests: {_format_counts(result.requests)}", soft_wrap=True)
-    out.print(f"snapshots: {_format_counts(result.snapshots) or 'none'}\n", soft_wrap=True)
-    runner.finish(result.holds, {"seed": runner.seed, **result._asdict()}, result.verdicts)
-
-
-def _format_counts(counts: Counter[str]) -> str:
-    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items()))
+    out.print(f"\nfaults: {format_counts(result.faults)}", soft_wrap=True)
+    out.print(f"requests: {format_counts(result.requests)}", soft_wrap=True)
+    out.print(f"snapshots: {format_counts(result.snapshots) or 'none'}\n", soft_wrap=True)
+    return {"seed": runner.seed, **result._asdict()}

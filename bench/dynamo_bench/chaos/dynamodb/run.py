@@ -25,12 +25,12 @@ from dynamo_bench.chaos.dynamodb.gateways import (
 from dynamo_bench.chaos.dynamodb.node_service import TOKEN_WRITES, NodeServiceGateway
 from dynamo_bench.chaos.dynamodb.snapshots import SnapshotTaker, check_snapshot, judge_snapshots
 from dynamo_bench.chaos.faults import FaultInjector
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.schedule import MEMBERS_KILL, Fault, FaultSchedule
-from dynamo_bench.chaos.transactions.checks import check_history
+from dynamo_bench.chaos.transactions.checks import check_history, judge
 from dynamo_bench.chaos.transactions.history import FinalState, History
 from dynamo_bench.chaos.transactions.workload import Failed, Gateway, Mix, Workload
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
+from dynamo_bench.harness.logs import Log, add_timestamps
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import LISTEN_OFFSET, PROXY_OFFSET, assign_addresses
 from dynamo_bench.harness.network.conditions import CLIENTS, NetworkConditions
@@ -58,11 +58,6 @@ class Result(NamedTuple):
     requests: Counter[str]
     snapshots: Counter[str]
 
-    @property
-    def holds(self) -> bool:
-        """Whether every check passed; an inconclusive one has not."""
-        return all(verdict.holds for verdict in self.verdicts)
-
 
 class DynamoDbRun:
     def __init__(self, schedule: FaultSchedule, gateways: int, directory: Path, log: Log) -> None:
@@ -88,7 +83,6 @@ class DynamoDbRun:
         ]
         self._faults, self._history = Counter[str](), History(GROUPS)
         self._change_failures: list[str] = []
-        self._begin = 0.0
 
     async def execute(self) -> Result:
         """Raises CannotMeasure, or DynamoError if a snapshot cannot be restored."""
@@ -133,25 +127,17 @@ class DynamoDbRun:
         for gateway in self._gateways:
             gateway.require_running()
             await gateway.kill()
-        statuses = await self._nodes.stop()
         kinds = ("write", "write transaction", "read", "read transaction", "query")
         problems = [f"no {kind} succeeded" for kind in kinds if not workload.counts[f"{kind} done"]]
         problems += [] if workload.counts[TOKEN_WRITES] else [f"there were no {TOKEN_WRITES}"]
         problems += self._change_failures
         problems += [line for gateway in self._gateways for line in gateway.errors]
-        problems += [
-            f"{name} logged an exception; its log ends with:\n{node.log_tail()}"
-            for name, node in self._nodes.by_name.items()
-            if node.has_logged_exception()
-        ]
-        problems += [f"a node exited with status {status}" for status in statuses if status]
+        problems += await self._nodes.stop_and_list_problems()
         problems += [f"there was no {kind}" for kind in REQUIRED_FAULTS if not self._faults[kind]]
         claim = "every fault occurs, requests succeed, ring changes finish, and no process fails"
-        evidence = f"{self._faults['ring change']} ring changes"
-        return Verdict(claim, not problems, problems[0] if problems else evidence)
+        return judge(claim, problems, f"{self._faults['ring change']} ring changes")
 
     async def _run_load_and_faults(self, workload: Workload) -> None:
-        self._begin = time.monotonic()
         async with asyncio.TaskGroup() as tasks:
             node_faults = tasks.create_task(self._inject_node_faults())
             for gateway in self._gateways:
@@ -170,9 +156,10 @@ class DynamoDbRun:
             self._snapshots.stop()
 
     async def _inject_node_faults(self) -> None:
+        log = add_timestamps(self._log)
         for fault in self._schedule.faults:
             await asyncio.sleep(self._schedule.quiet_s)
-            self._log(f"{time.monotonic() - self._begin:6.1f} s  {fault.name}{fault.detail}")
+            log(f"{fault.name}{fault.detail}")
             self._snapshots.fault = fault.kind
             if fault.kind != MEMBERS_KILL:
                 delay_s = self._rng.uniform(0.1, 0.7) * fault.duration_s

@@ -4,21 +4,17 @@ It fills the tables, starts the load, and passes each command to its `Recorder`.
 """
 
 import asyncio
-import json
-import sys
 from collections import defaultdict
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import grpc
-import uvloop
 
 from dynamo_bench.chaos.gray import requests
 from dynamo_bench.chaos.gray.recorder import Recorder
 from dynamo_bench.chaos.gray.workers import open_blocking_requests
-from dynamo_bench.harness.clients import serve
 from dynamo_bench.harness.dynamodb import ConnectionPool
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_client import AccessKey, Tls, connect
 
 FILL_TIMEOUT_MS = 10_000
@@ -26,7 +22,7 @@ USER = "load"
 """Signs the requests to the gateway of a secured cluster."""
 
 
-async def run(spec: dict[str, Any]) -> None:
+async def start(spec: Spec, stack: AsyncExitStack) -> Recorder:
     tls = Tls.from_environment()
     gateway = ConnectionPool(
         spec["gateway_port"], await _create_key(spec["seeds"]) if tls else None
@@ -34,22 +30,18 @@ async def run(spec: dict[str, Any]) -> None:
     keys: dict[str, requests.Keys] = defaultdict(requests.Keys)
     async with connect(*spec["seeds"], timeout_ms=FILL_TIMEOUT_MS) as db:
         await requests.fill_tables(db, gateway)
-    async with (
-        connect(*spec["seeds"]) as db,
-        connect(*spec["seeds"]) as writer,
-        _open_channel(spec["grpc"], tls) as channel,
-        AsyncExitStack() as stack,
-    ):
-        by_interface = {
-            requests.PYTHON: requests.build_python_requests(db, writer, keys),
-            requests.BLOCKING: stack.enter_context(open_blocking_requests(spec["seeds"], keys)),
-            requests.GRPC: requests.build_grpc_requests(channel, keys),
-            requests.GATEWAY: requests.build_gateway_requests(gateway, keys[requests.DYNAMODB]),
-        }
-        recorder = Recorder(by_interface, spec["rate"])
-        load = asyncio.create_task(recorder.run())
-        await serve(recorder.handle_command)
-        load.cancel()
+    db = await stack.enter_async_context(connect(*spec["seeds"]))
+    writer = await stack.enter_async_context(connect(*spec["seeds"]))
+    channel = await stack.enter_async_context(_open_channel(spec["grpc"], tls))
+    by_interface = {
+        requests.PYTHON: requests.build_python_requests(db, writer, keys),
+        requests.BLOCKING: stack.enter_context(open_blocking_requests(spec["seeds"], keys)),
+        requests.GRPC: requests.build_grpc_requests(channel, keys),
+        requests.GATEWAY: requests.build_gateway_requests(gateway, keys[requests.DYNAMODB]),
+    }
+    recorder = Recorder(by_interface, spec["rate"])
+    stack.callback(asyncio.create_task(recorder.run()).cancel)
+    return recorder
 
 
 async def _create_key(seeds: list[str]) -> AccessKey:
@@ -71,4 +63,4 @@ def _open_channel(address: str, tls: Tls | None) -> grpc.aio.Channel:
 
 
 if __name__ == "__main__":
-    uvloop.run(run(json.loads(sys.argv[1])))
+    run_load_process(start)

@@ -54,12 +54,11 @@ class Recorder:
         self._in_flight: set[float] = set()
         self._is_paused = False
 
-    async def handle_command(self, do: str, **arguments: Any) -> Reply:
-        """Run `pause`, `resume` or `summarize`."""
-        if do == "summarize":
-            return await self.summarize(**arguments)
-        self._is_paused = {"pause": True, "resume": False}[do]
-        return {}
+    async def pause(self) -> None:
+        self._is_paused = True
+
+    async def resume(self) -> None:
+        self._is_paused = False
 
     async def run(self) -> None:
         """Send requests until cancelled."""

@@ -151,7 +151,7 @@ class GrayRun:
             shares_fault = has_etcd and fault.kind in NODE_FAULTS
             await self._etcd_load.all(do="resume" if shares_fault else "pause")
         if fault.kind == OVERLOAD:
-            reply = await _ask(self._neighbour, do="measure_capacity", seconds=CAPACITY_S)
+            reply = await self._neighbour.ask(do="measure_capacity", seconds=CAPACITY_S)
             capacity = reply["ops_per_s"]
             await asyncio.sleep(ADAPT_S)
         if fault.change == "ring":
@@ -166,7 +166,7 @@ class GrayRun:
             problems.append(problem)
         elif fault.kind == OVERLOAD:
             rate = OVERLOAD_FACTOR * capacity
-            reply = await _ask(self._neighbour, do="overload", rate=rate, seconds=seconds)
+            reply = await self._neighbour.ask(do="overload", rate=rate, seconds=seconds)
             overload = Overload(capacity, neighbour.OverloadCounts(**reply))
             adapted = began_s + seconds + ADAPT_S, began_s + seconds + ADAPT_S + CONTROL_S
             await asyncio.sleep(max(0.0, adapted[1] - monotonic()))
@@ -175,7 +175,7 @@ class GrayRun:
         problems.append(await self._recover(fault))
         whole = began_s, monotonic()
         periods = {"control": (began_s - CONTROL_S, began_s), "whole": whole, "adapted": adapted}
-        summaries = parse_summaries(await _ask(self._load, do="summarize", periods=periods))
+        summaries = parse_summaries(await self._load.ask(do="summarize", periods=periods))
         etcd: Summaries = {}
         if has_etcd and fault.kind in NODE_FAULTS:
             etcd = await self._summarize_etcd(whole)
@@ -191,7 +191,7 @@ class GrayRun:
         )
 
     async def _disturb(self, client: ClientProcesses, fault: GrayFault) -> Reply:
-        return await _ask(client, do="disturb", kind=fault.kind, seconds=self._plan.seconds)
+        return await client.ask(do="disturb", kind=fault.kind, seconds=self._plan.seconds)
 
     async def _disturb_etcd(self, fault: GrayFault) -> tuple[Reply, Summaries]:
         """A neighbour takes the whole machine, so each store has a turn of its own."""
@@ -204,7 +204,7 @@ class GrayRun:
         return achieved, {FOLLOWER: summaries[FOLLOWER]}
 
     async def _summarize_etcd(self, period: tuple[float, float]) -> Summaries:
-        reply = await _ask(self._etcd_load, do="summarize", periods={"whole": period})
+        reply = await self._etcd_load.ask(do="summarize", periods={"whole": period})
         return parse_summaries(reply)["whole"]
 
     async def _change(self, change: str) -> Problem:
@@ -264,7 +264,7 @@ class GrayRun:
         problem = await find_unsettled(self._admin, self._nodes.names)
         if problem or not self._plan.has_etcd:
             return problem
-        return str((await _ask(self._etcd_load, do="find_problem"))["problem"])
+        return str((await self._etcd_load.ask(do="find_problem"))["problem"])
 
     async def _count_puts(self) -> float:
         """Return how many puts the sick node coordinates in the next SAMPLE_S."""
@@ -272,7 +272,3 @@ class GrayRun:
         await asyncio.sleep(SAMPLE_S)
         after = await self._sick.metrics()
         return after.get(COORDINATED, 0) - before.get(COORDINATED, 0) if before and after else 0
-
-
-async def _ask(client: ClientProcesses, **command: Any) -> Reply:
-    return (await client.all(**command))[0]

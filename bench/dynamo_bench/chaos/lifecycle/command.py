@@ -12,6 +12,7 @@ from dynamo.toolkit.process.extras import format_install_line
 from dynamo_bench.chaos.lifecycle.events import ALL_EVENTS
 from dynamo_bench.chaos.lifecycle.events.regions import SEQUENCE
 from dynamo_bench.chaos.lifecycle.run import Plan, Result, run_sequence
+from dynamo_bench.chaos.report import format_counts
 from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.options import Directory, Json
@@ -95,7 +96,7 @@ def _run_and_report(plan: Plan, runner: Runner) -> Result:
     log, security = runner.log, "secured" if plan.is_secure else "not secured"
     log(f"seed {plan.seed}: {security}, starting on {plan.release or 'this release'}")
     result = runner.run(execute, holds=lambda result: result.failure is None, keep_data=True)
-    log(", ".join(f"{name} {count:,}" for name, count in sorted(result.counts.items())))
+    log(format_counts(result.counts))
     if result.failure is None:
         log(f"seed {plan.seed} passed {len(result.events)} events")
     else:

@@ -1,7 +1,6 @@
 """One sequence: start one node and the applications, then run and verify each event."""
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
@@ -17,8 +16,9 @@ from dynamo_bench.chaos.lifecycle.scenario import Scenario
 from dynamo_bench.chaos.lifecycle.soak import configure_cluster, soak
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.operator import CommandFailed
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.concurrency import find_first_error
+from dynamo_bench.harness.logs import Log, add_timestamps
 from dynamo_bench.harness.releases import build_python_command, extract_release
 from dynamo_client import DynamoError
 
@@ -66,7 +66,9 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
     if plan.soak_s:
         configure_cluster(cluster)
         events = [Event("soak", partial(soak, duration_s=plan.soak_s, log=log))]
-    begun, failure, started_s = list[str](), None, time.monotonic()
+    begun: list[str] = []
+    failure = None
+    log_step = add_timestamps(log)
     try:
         async with AsyncExitStack() as stack:
             await cluster.start(stack)
@@ -75,14 +77,17 @@ async def run_sequence(plan: Plan, directory: Path, log: Log) -> Result:
                 await scenario.verify()
                 for event in events:
                     begun.append(event.name)
-                    log(f"{time.monotonic() - started_s:6.1f} s  {event.name}")
+                    log_step(event.name)
                     detail = await event.run(scenario, Random(f"{plan.seed} {len(begun)}"))
-                    log(f"{time.monotonic() - started_s:6.1f} s    {detail}")
+                    log_step(f"  {detail}")
                     await scenario.verify()
                 # Streams that began anew in the last event have not had to deliver anything yet.
                 await scenario.verify()
     except* (Violation, CommandFailed, CannotMeasure, DynamoError) as errors:
-        failure = _describe_first(errors)
+        error = find_first_error(errors)
+        failure = (
+            f"{type(error).__name__}: {error}" if isinstance(error, DynamoError) else str(error)
+        )
     counts = sum((table.counts for table in scenario.tables.values()), Counter[str]())
     return Result(begun, counts, failure)
 
@@ -108,9 +113,3 @@ def choose_events(plan: Plan, scenario: Scenario) -> Iterator[Event]:
         (event,) = rng.choices(possible, weights)
         pending.discard(event.name)
         yield event
-
-
-def _describe_first(error: BaseException) -> str:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return f"{type(error).__name__}: {error}" if isinstance(error, DynamoError) else str(error)

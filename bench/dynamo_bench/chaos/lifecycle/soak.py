@@ -21,7 +21,7 @@ from dynamo_bench.chaos.lifecycle.tables import KINDS
 from dynamo_bench.chaos.lifecycle.tables.client import Connections
 from dynamo_bench.chaos.lifecycle.tables.dynamodb import DynamoDbClient
 from dynamo_bench.chaos.lifecycle.waiting import Violation
-from dynamo_bench.chaos.plan import Log
+from dynamo_bench.harness.logs import Log, add_timestamps
 from dynamo_client import Unavailable
 
 MEMBERS = ALL_NAMES[:5]
@@ -79,6 +79,7 @@ async def soak(scenario: Scenario, rng: Random, *, duration_s: float, log: Log) 
     """Run rounds of a fault and a backup, and then judge the resources. Raises Violation."""
     meter = ResourceMeter(scenario.cluster.directory / "resources.log")
     started_s = time.monotonic()
+    log_step = add_timestamps(log, started_s)
     faults = (_freeze_node, _kill_node)
     rounds = max(len(faults), round(duration_s / ROUND_S))
     pace, warm_up_writes = _Pace(scenario), 0
@@ -92,7 +93,7 @@ async def soak(scenario: Scenario, rng: Random, *, duration_s: float, log: Log) 
             for step in (fault, _back_up_and_restore):
                 detail = await step(scenario, rng)
                 await scenario.verify()
-                log(f"{time.monotonic() - started_s:6.1f} s    {detail}")
+                log_step(f"  {detail}")
             await asyncio.sleep(started_s + duration_s * number / rounds - time.monotonic())
             if is_warm_up:
                 warm_up_writes = _count_logged_writes(scenario)

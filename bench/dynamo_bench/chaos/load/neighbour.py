@@ -5,22 +5,20 @@ measure_capacity(seconds)  return the closed-loop rate of strong puts
 overload(rate, seconds)    offer strong puts at a fixed rate, and return their fate
 """
 
-import json
 import os
-import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import batched, count
 from random import Random
-from typing import Any, NamedTuple
-
-import uvloop
+from typing import NamedTuple
 
 from dynamo.toolkit.process.gc_tuning import reduce_gc_work
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.clients import Reply, serve
+from dynamo_bench.harness.clients import Reply
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_bench.harness.measure import closed_loop
 from dynamo_client import RAW, Database, DynamoError, Overloaded, StrongTable, connect
 
@@ -53,11 +51,7 @@ class Neighbour:
     def __init__(self, db: Database) -> None:
         self._db, self._numbers = db, count()
 
-    async def handle_command(self, do: str, **arguments: Any) -> Reply:
-        reply: Reply = await getattr(self, f"_{do}")(**arguments)
-        return reply
-
-    async def _disturb(self, kind: str, seconds: float) -> Reply:
+    async def disturb(self, kind: str, seconds: float) -> Reply:
         request: Callable[[], Awaitable[object]] = getattr(self, f"_{kind.replace('-', '_')}")
         if kind == "scan":
             for first in range(0, SCANNED_KEYS, BATCH_KEYS):
@@ -89,7 +83,7 @@ class Neighbour:
     def _put_strong(self, table: StrongTable) -> Awaitable[object]:
         return table.put(str(next(self._numbers) % KEYS), VALUE[:200])
 
-    async def _measure_capacity(self, seconds: float) -> Reply:
+    async def measure_capacity(self, seconds: float) -> Reply:
         """Every key is written first, because a new one costs more than an overwrite."""
         table = self._db.strong(STRONG)
         for numbers in batched(range(KEYS), BATCH_KEYS, strict=False):
@@ -98,7 +92,7 @@ class Neighbour:
         put = partial(self._put_strong, table)
         return (await closed_loop([put] * CAPACITY_IN_FLIGHT, seconds)).as_json()
 
-    async def _overload(self, rate: float, seconds: float) -> Reply:
+    async def overload(self, rate: float, seconds: float) -> Reply:
         table, clock, fates = self._db.strong(STRONG), time.monotonic, Counter[str]()
         begin_s, failures = clock(), Counter[str]()
 
@@ -123,11 +117,10 @@ class Neighbour:
         return OverloadCounts(*rates, fates["rejected"], failures)._asdict()
 
 
-async def run(spec: dict[str, Any]) -> None:
-    async with connect(*spec["seeds"], codec=RAW) as db:
-        await serve(Neighbour(db).handle_command)
+async def start(spec: Spec, stack: AsyncExitStack) -> Neighbour:
+    return Neighbour(await stack.enter_async_context(connect(*spec["seeds"], codec=RAW)))
 
 
 if __name__ == "__main__":
     reduce_gc_work()
-    uvloop.run(run(json.loads(sys.argv[1])))
+    run_load_process(start)

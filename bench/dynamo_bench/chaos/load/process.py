@@ -9,23 +9,20 @@ save(directory)               write the journal and return its path
 """
 
 import asyncio
-import json
-import sys
 import time
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import Random
-from typing import Any, cast
-
-import uvloop
+from typing import cast
 
 from dynamo_bench.chaos.load.client import ChaosClient, Table
 from dynamo_bench.chaos.load.cold_items import ColdItems
 from dynamo_bench.chaos.load.journal import Journal
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.clients import serve
+from dynamo_bench.harness.clients import Reply
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.load import ReadMode
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_bench.harness.measure import closed_loop
 from dynamo_client import RAW, Database, connect
 
@@ -37,8 +34,8 @@ RESOLVE_INTERVAL_S = 1.0
 RESOLVE_ATTEMPTS = 3
 
 
-class CommandHandler:
-    def __init__(self, database: Database, spec: dict[str, Any]) -> None:
+class Commands:
+    def __init__(self, database: Database, spec: Spec) -> None:
         self._database, self._spec = database, spec
         self._process: int = spec["process"]
         self._journal = Journal(self._process, time.monotonic)
@@ -54,11 +51,7 @@ class CommandHandler:
         share = range(self._process - 1, spec["items"], spec["processes"])
         self._items = ColdItems(strict_tables, share, spec["value_bytes"])
 
-    async def handle_command(self, do: str, **arguments: Any) -> dict[str, Any]:
-        answer: dict[str, Any] = await getattr(self, f"_{do}")(**arguments)
-        return answer
-
-    async def _fill(self) -> dict[str, Any]:
+    async def fill(self) -> None:
         share = self._client.keys[self._process - 1 :: self._spec["processes"]]
 
         async def write(ref: tuple[str, bytes]) -> None:
@@ -68,15 +61,14 @@ class CommandHandler:
         refs = [(table, key) for key in share for table in self._spec["tables"]]
         await for_each(refs, write, in_flight=FILL_IN_FLIGHT)
         self._journal.operations.clear()
-        return {"filled": len(refs)}
 
-    async def _write_cold(self) -> dict[str, Any]:
-        return {"written": await self._items.write()}
+    async def write_cold(self) -> None:
+        await self._items.write()
 
-    async def _verify_cold(self) -> dict[str, Any]:
+    async def verify_cold(self) -> Reply:
         return (await self._items.read())._asdict()
 
-    async def _maximum(self, seconds: float, in_flight: int) -> dict[str, Any]:
+    async def maximum(self, seconds: float, in_flight: int) -> Reply:
         async def operate() -> None:
             await self._client.operate(self._journal.now())
 
@@ -84,21 +76,20 @@ class CommandHandler:
         self._journal.operations.clear()
         return {"ops_per_s": stats.ops_per_s}
 
-    async def _load(self, rate: float, begin: float, seconds: float) -> dict[str, Any]:
+    async def load(self, rate: float, begin: float, seconds: float) -> None:
         intended = arrivals(self._rng, rate, seconds)
         resolver = asyncio.create_task(self._resolve_periodically())
         await open_loop(self._client.operate, intended, begin, time.monotonic)
         resolver.cancel()
         with suppress(asyncio.CancelledError):
             await resolver
-        return {"operations": len(self._journal.operations)}
 
     async def _resolve_periodically(self) -> None:
         while True:
             await asyncio.sleep(RESOLVE_INTERVAL_S)
             await self._client.resolve_outcomes(self._database.outcome)
 
-    async def _resolve(self) -> dict[str, Any]:
+    async def resolve(self) -> Reply:
         unknown = 0
         for _ in range(RESOLVE_ATTEMPTS):
             unknown = await self._client.resolve_outcomes(self._database.outcome)
@@ -106,20 +97,18 @@ class CommandHandler:
                 break
         return {"unknown": unknown}
 
-    async def _save(self, directory: str) -> dict[str, Any]:
+    async def save(self, directory: str) -> Reply:
         file = Path(directory) / f"journal-{self._process}"
         self._journal.save(file)
         return {"file": str(file)}
 
 
-async def run(spec: dict[str, Any]) -> None:
-    """Serve commands. Processes alternate between client- and server-coordinated reads."""
+async def start(spec: Spec, stack: AsyncExitStack) -> Commands:
+    """Processes alternate between client- and server-coordinated reads."""
     reads: ReadMode = "client" if spec["process"] % 2 else "server"
-    async with connect(
-        *spec["seeds"], reads=reads, timeout_ms=TIMEOUT_MS, connect_timeout_ms=10_000
-    ) as database:
-        await serve(CommandHandler(database, spec).handle_command)
+    db = connect(*spec["seeds"], reads=reads, timeout_ms=TIMEOUT_MS, connect_timeout_ms=10_000)
+    return Commands(await stack.enter_async_context(db), spec)
 
 
 if __name__ == "__main__":
-    uvloop.run(run(json.loads(sys.argv[1])))
+    run_load_process(start)

@@ -94,8 +94,7 @@ class RegionalCluster:
 
     async def ask(self, region: str, do: str, /, **arguments: Any) -> Reply:
         """Send a command to a region's client. Raises CannotMeasure."""
-        (reply,) = await self._clients[region].all(do=do, **arguments)
-        return reply
+        return await self._clients[region].ask(do=do, **arguments)
 
     async def ask_all(self, do: str, **arguments: Any) -> dict[str, Reply]:
         replies = await asyncio.gather(*(self.ask(each, do, **arguments) for each in REGIONS))

@@ -1,10 +1,10 @@
 """The `chaos-regions` command."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, NoReturn
 
 import typer
-from rich.console import Console
 from rich.table import Table
 
 from dynamo_bench.chaos.regions.history import SERVICES
@@ -46,17 +46,10 @@ def chaos_regions(
     if measure:
         _measure(runner)
     runner.log(str(schedule))
-    result = runner.run(
+    runner.run_drill(
         lambda path, stack: Drill(schedule, path, runner.log).execute(stack),
-        holds=lambda result: result.holds,
+        partial(_report, runner),
     )
-    _show(runner.out, result)
-    report = {
-        "seed": runner.seed,
-        "rto_s": result.rto_s,
-        "rpo": result.rpo and result.rpo._asdict(),
-    }
-    runner.finish(result.holds, report, result.verdicts)
 
 
 def _measure(runner: Runner) -> NoReturn:
@@ -74,14 +67,15 @@ def _measure(runner: Runner) -> NoReturn:
     )
 
 
-def _show(out: Console, result: DrillResult) -> None:
+def _report(runner: Runner, result: DrillResult) -> dict[str, object]:
     title = "RTO: the longest time without a successful write, in seconds"
     table = Table("fault", *output.numeric_columns(*SERVICES), title=title)
     for fault, seconds in result.rto_s.items():
         table.add_row(fault, *(f"{seconds[service]:.1f}" for service in SERVICES))
-    out.print(table)
+    runner.out.print(table)
     if rpo := result.rpo:
-        out.print(
+        runner.out.print(
             f"RPO of local tables: {rpo.measured_s:.2f} s ({rpo.lost} writes lost); "
             f"the reported lag was {rpo.reported_s:.2f} s\n"
         )
+    return {"seed": runner.seed, "rto_s": result.rto_s, "rpo": rpo and rpo._asdict()}

@@ -14,7 +14,6 @@ from signal import SIGCONT, SIGSTOP
 from typing import Any, NamedTuple
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.regions import checks
 from dynamo_bench.chaos.regions.checks import DrillChecker, Evidence
 from dynamo_bench.chaos.regions.cluster import (
@@ -30,6 +29,7 @@ from dynamo_bench.chaos.regions.recovery import RTO_S_MAX, Destruction, Outage, 
 from dynamo_bench.chaos.regions.schedule import ISOLATED_S, DrillSchedule, RegionFault
 from dynamo_bench.chaos.transactions.checks import judge
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.logs import Log, add_timestamps
 
 CLIENT_MODULE = "dynamo_bench.chaos.regions.client"
 FIRST_WATERMARKS_S, CONVERGENCE_S = 60.0, 60.0
@@ -47,17 +47,12 @@ class DrillResult(NamedTuple):
     """By fault and service."""
     rpo: Rpo | None
 
-    @property
-    def holds(self) -> bool:
-        """Whether every check passed; an inconclusive one has not."""
-        return all(verdict.holds for verdict in self.verdicts)
-
 
 class Drill:
     def __init__(self, schedule: DrillSchedule, directory: Path, log: Log) -> None:
         """Raises CannotMeasure without network namespaces."""
         self._schedule, self._directory = schedule, directory
-        self._began, self._output = time.monotonic(), log
+        self._log = add_timestamps(log)
         self.cluster = RegionalCluster(directory, define_tables(schedule), partitions=PARTITIONS)
         self._survivors = list(REGIONS)
         self._outages: list[Outage] = []
@@ -182,14 +177,8 @@ class Drill:
             await asyncio.sleep(POLL_S)
 
     async def _stop_nodes(self, clients: Mapping[str, ClientHistory]) -> Verdict:
-        nodes = self.cluster.nodes
         problems = [error for client in clients.values() for error in client.errors]
-        problems += [f"a node exited with status {each}" for each in await nodes.stop() if each]
-        problems += [
-            f"{name} logged an exception; its log ends with:\n{node.log_tail()}"
-            for name, node in nodes.by_name.items()
-            if node.has_logged_exception()
-        ]
+        problems += await self.cluster.nodes.stop_and_list_problems()
         return judge(checks.HEALTHY, problems, "no exception, and no error but unavailability")
 
     def _search_disks(self) -> Iterator[str]:
@@ -207,6 +196,3 @@ class Drill:
         file = self._directory / f"{do}-{region}.pickle"
         await self.cluster.ask(region, do, file=str(file), **arguments)
         return pickle.loads(file.read_bytes())
-
-    def _log(self, text: str) -> None:
-        self._output(f"{time.monotonic() - self._began:6.1f} s  {text}")

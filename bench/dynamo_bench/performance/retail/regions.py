@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 
 import uvloop
 
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.regions.cluster import EVERYWHERE, REGIONS, RegionalCluster
 from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness import output
 from dynamo_bench.harness.clients import Reply, serve
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.retail.dataset import group_invoices, read_rows
 from dynamo_bench.performance.retail.replay import (
     RETRY_TIMEOUT_S,

@@ -12,7 +12,7 @@ import asyncio
 import time
 from array import array
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import takewhile
 from pathlib import Path
@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.load import Load
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats, Operate, closed_loop, compute_stats
 from dynamo_bench.harness.network.addresses import HOST, NodeAddress
 from dynamo_bench.harness.nodes import STRICT, NodeGroup
@@ -47,8 +48,6 @@ FALLS_WITHIN_S = 2.0
 AGE = "dynamo_in_sync_age_seconds"
 LINK_BYTES = "dynamo_link_bytes_total{"
 SHARE = 'dynamo_background_share{kind="exchange"}'
-
-Log = Callable[[str], None]
 
 
 class ShareSample(NamedTuple):

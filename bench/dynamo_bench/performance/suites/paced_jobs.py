@@ -20,12 +20,13 @@ from dynamo.toolkit.process.child import python_command
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.load import Load, Workload
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import STRICT, NodeGroup
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites import catch_up
-from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
+from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan
 from dynamo_bench.performance.suites.strong_catch_up import (
     BATCH_KEYS,
     BATCH_TIMEOUT_MS,

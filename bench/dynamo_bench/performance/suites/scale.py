@@ -5,12 +5,13 @@ noise affects both.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from statistics import mean, median
 from typing import NamedTuple
 
 from dynamo_bench.harness.cluster import NODES, Cluster
 from dynamo_bench.harness.load import Load, ReadMode
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import Check
@@ -28,7 +29,6 @@ TURN_S = 2.0
 gives ramp-up more weight."""
 
 Loads = Mapping[ReadMode, Load]
-Log = Callable[[str], None]
 
 
 class ScalePlan(NamedTuple):

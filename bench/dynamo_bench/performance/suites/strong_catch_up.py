@@ -18,13 +18,14 @@ from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_bench.performance.suites import catch_up
-from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
+from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan
 from dynamo_bench.performance.suites.large.cluster import has_compared_all
 from dynamo_client import RAW, Database, connect
 

@@ -7,7 +7,7 @@ import typer
 import uvloop
 from rich.table import Table
 
-from dynamo_bench.chaos.report import MARKS
+from dynamo_bench.chaos.report import show_verdicts
 from dynamo_bench.harness import output
 from dynamo_bench.harness.machine import machine_facts
 from dynamo_bench.harness.options import Directory, JsonAndProgress
@@ -69,8 +69,7 @@ def gameday(
         out.print("the peak exceeded the shop's capacity")
     else:
         out.print("the peak did NOT exceed the shop's capacity; raise --rate to test overload")
-    for verdict in (*result.targets, *result.audit):
-        out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
+    show_verdicts(out, [*result.targets, *result.audit])
     output.show_facts(out, facts)
     if as_json:
         output.print_json({"machine": facts, **plan._asdict(), **_as_json(result)})
@@ -81,7 +80,7 @@ def _report_idle(seconds: float, directory: Path | None, as_json: bool) -> bool:
     out, facts = output.create_console(stderr=as_json), machine_facts()
     percent = uvloop.run(measure_idle_percent(seconds, directory))
     verdict = check_idle(percent)
-    out.print(MARKS[verdict.holds], f" {verdict.claim}: {verdict.because}", soft_wrap=True)
+    show_verdicts(out, [verdict])
     output.show_facts(out, facts)
     if as_json:
         figures = {"seconds": seconds, "idle_cpu_percent": round(percent, 2)}

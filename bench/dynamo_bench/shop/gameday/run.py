@@ -4,15 +4,16 @@ import asyncio
 import gc
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.chaos.checks.verdicts import Verdict, have_passed
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.shop.buyers import PRODUCT
 from dynamo_bench.shop.calls import Retrier, channel
 from dynamo_bench.shop.checks import Inspector
@@ -35,8 +36,6 @@ AUDIT_S = 180.0
 TOKEN_REFRESH_S = 200.0
 """Below the lifetime of an access token."""
 
-Log = Callable[[str], None]
-
 
 class GamedayPlan(NamedTuple):
     rate: float | None
@@ -56,7 +55,7 @@ class GamedayResult(NamedTuple):
 
     @property
     def holds(self) -> bool:
-        return all(verdict.holds for verdict in (*self.targets, *self.audit))
+        return have_passed([*self.targets, *self.audit])
 
 
 async def run(plan: GamedayPlan, directory: Path | None, log: Log) -> GamedayResult:

@@ -6,8 +6,9 @@ from random import Random
 from typing import NamedTuple
 
 from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.shop.buyers import Wait
-from dynamo_bench.shop.chaos import Log, ShopChaosPlan, ShopChaosResult, sell_out
+from dynamo_bench.shop.chaos import ShopChaosPlan, ShopChaosResult, sell_out
 from dynamo_bench.shop.kill_schedule import Kill
 from dynamo_bench.shop.zones.fleet import Fleet
 

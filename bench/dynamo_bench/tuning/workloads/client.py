@@ -6,24 +6,22 @@ work(begin, warm_up_s, seconds, ...)   closed loop (in_flight), open loop (rate)
 """
 
 import asyncio
-import json
 import sys
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any
 from zlib import crc32
 
 import numpy as np
-import uvloop
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.clients import Reply, serve
+from dynamo_bench.harness.clients import Reply
 from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_bench.harness.measure import closed_loop
 from dynamo_bench.harness.retail.dataset import BadRetailFile
 from dynamo_bench.harness.workloads.actions import Action, generate_actions
@@ -38,8 +36,8 @@ CONTEXTS_MAX = 20_000
 """Remembered for a workload from a file, which may have any number of keys."""
 
 
-class CommandHandler:
-    def __init__(self, items: Items, spec: dict[str, Any]) -> None:
+class Commands:
+    def __init__(self, items: Items, spec: Spec) -> None:
         """`spec` holds the LoadPlan fields plus `process` and `processes`."""
         self._client = LoadClient(items, LatencyRecorder(0, 0))
         self._process, self._processes = spec["process"], spec["processes"]
@@ -67,11 +65,7 @@ class CommandHandler:
         actions = generate_actions(profile, self._process, self._processes, random)
         self._actions = map(self._add_prefix, actions) if self._prefix else actions
 
-    async def handle_command(self, do: str, **arguments: Any) -> Reply:
-        reply: Reply = await getattr(self, f"_{do}")(**arguments)
-        return reply
-
-    async def _fill(self, in_flight: int) -> Reply:
+    async def fill(self, in_flight: int) -> Reply:
         totals = Counter[str](keys=0, bytes=0)
 
         def list_share() -> Iterator[Action]:
@@ -83,16 +77,15 @@ class CommandHandler:
         await for_each(list_share(), self._client.fill, in_flight=in_flight)
         return dict(totals)
 
-    async def _prefetch(self, in_flight: int) -> Reply:
+    async def prefetch(self, in_flight: int) -> None:
         """Cache contexts, so that a measured write never has to read first."""
         if isinstance(items := self._client.items, SiblingItems):
             others = (
                 a for a in self._list_items() if (a.key, a.sort_key) not in items.cache.contexts
             )
             await for_each(others, lambda a: items.read(a.key, a.sort_key), in_flight=in_flight)
-        return {}
 
-    async def _work(
+    async def work(
         self,
         begin: float,
         warm_up_s: float,
@@ -132,18 +125,18 @@ class CommandHandler:
                 yield at_s
 
 
-async def run(spec: dict[str, Any]) -> None:
-    async with connect(
-        spec["seeds"], reads=spec["reads"], connect_timeout_ms=CONNECT_MS
-    ) as database:
-        items = await open_items(
-            database, spec["table"], spec["kind"], CONTEXTS_MAX if spec["file"] else None
-        )
-        await serve(CommandHandler(items, spec).handle_command)
+async def start(spec: Spec, stack: AsyncExitStack) -> Commands:
+    db = await stack.enter_async_context(
+        connect(spec["seeds"], reads=spec["reads"], connect_timeout_ms=CONNECT_MS)
+    )
+    items = await open_items(
+        db, spec["table"], spec["kind"], CONTEXTS_MAX if spec["file"] else None
+    )
+    return Commands(items, spec)
 
 
 if __name__ == "__main__":
     try:
-        uvloop.run(run(json.loads(sys.argv[1])))
+        run_load_process(start)
     except (BadRetailFile, BadTrace, DynamoError, OSError) as error:
         sys.exit(str(error))

@@ -3,6 +3,7 @@
 import json
 from contextlib import AsyncExitStack, nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import typer
@@ -52,3 +53,19 @@ def test_json_is_alone_on_stdout(holds: bool, capsys: pytest.CaptureFixture[str]
     out, err = capsys.readouterr()
     assert json.loads(out) == {"seed": 7, "verdicts": [verdict._asdict()], "holds": holds}
     assert (ended.value.exit_code, "nothing is lost" in err) == (int(not holds), True)
+
+
+@pytest.mark.parametrize(
+    ("holds", "accepts_inconclusive", "status"),
+    [(True, False, 0), (None, True, 0), (None, False, 1), (False, True, 1)],
+)
+def test_the_verdicts_decide_the_status_of_a_drill(
+    holds: bool | None, accepts_inconclusive: bool, status: int, tmp_path: Path
+) -> None:
+    async def execute(directory: Path, stack: AsyncExitStack) -> SimpleNamespace:
+        return SimpleNamespace(verdicts=[Verdict("first", True, ""), Verdict("second", holds, "")])
+
+    runner = Runner(1, tmp_path, as_json=True)
+    with pytest.raises(typer.Exit) as ended:
+        runner.run_drill(execute, lambda _: {}, accepts_inconclusive=accepts_inconclusive)
+    assert ended.value.exit_code == status

@@ -1,13 +1,11 @@
 """The transaction checks accept what the guarantees allow, and name the claim that is broken."""
 
-from collections import Counter
 from pathlib import Path
 
 import pytest
 
-from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.chaos.checks.verdicts import Verdict, have_passed
 from dynamo_bench.chaos.dynamodb.api import translate_error
-from dynamo_bench.chaos.dynamodb.run import Result
 from dynamo_bench.chaos.dynamodb.snapshots import Snapshot, judge_snapshots
 from dynamo_bench.chaos.transactions.checks import (
     CONSERVED,
@@ -136,4 +134,4 @@ def test_a_run_passes_only_if_snapshots_were_restored_and_all_passed(
     snapshot = Snapshot(Path("snapshot-1"), 0, 1, "kill")
     verdict = judge_snapshots([(snapshot, [Verdict(CONSERVED, each, "")]) for each in outcomes])
     assert verdict.holds is holds
-    assert Result([verdict], Counter(), Counter(), Counter()).holds is bool(holds)
+    assert have_passed([verdict]) is bool(holds)

@@ -7,56 +7,45 @@ disturb(kind, seconds)   be a noisy neighbour of the cluster whose sick member f
 """
 
 import asyncio
-import json
-import sys
 from contextlib import AsyncExitStack
 from itertools import count
-from typing import Any
-
-import uvloop
 
 from dynamo_bench.chaos.gray.etcd.client import EtcdClient
 from dynamo_bench.chaos.gray.etcd.cluster import FOLLOWER, LEADER
 from dynamo_bench.chaos.gray.recorder import Recorder, Request
 from dynamo_bench.chaos.gray.requests import KEYS, PADDING, Keys
 from dynamo_bench.chaos.load import neighbour
-from dynamo_bench.harness.clients import Reply, serve
+from dynamo_bench.harness.clients import Reply
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_bench.harness.measure import closed_loop
 
 TRANSACTION_KEYS = 125
 """etcd allows 128 by default."""
 
 
-class CommandHandler:
-    def __init__(self, stack: AsyncExitStack, spec: dict[str, Any]) -> None:
+class Commands(Recorder):
+    def __init__(self, stack: AsyncExitStack, spec: Spec) -> None:
         self._stack, self._sick = stack, spec["sick"]
         self._clients = {role: EtcdClient(each) for role, each in spec["addresses"].items()}
         for client in self._clients.values():
             client.close_with(stack)
         requests = {role: _build_requests(client) for role, client in self._clients.items()}
-        self._recorder = Recorder(requests, spec["rate"])
+        super().__init__(requests, spec["rate"])
 
-    async def handle_command(self, do: str, **arguments: Any) -> Reply:
-        if not hasattr(self, f"_{do}"):
-            return await self._recorder.handle_command(do, **arguments)
-        reply: Reply = await getattr(self, f"_{do}")(**arguments)
-        return reply
-
-    async def _start(self) -> Reply:
+    async def start(self) -> None:
         for client in self._clients.values():
             for first in range(0, KEYS, TRANSACTION_KEYS):
                 await client.put_all(_list_keys(b"", first), PADDING.encode())
-        self._stack.callback(asyncio.create_task(self._recorder.run()).cancel)
-        return {}
+        self._stack.callback(asyncio.create_task(self.run()).cancel)
 
-    async def _find_problem(self) -> Reply:
+    async def find_problem(self) -> Reply:
         problems = [
             await client.find_problem(self._sick if role == LEADER else self._sick - 1)
             for role, client in self._clients.items()
         ]
         return {"problem": "; ".join(filter(None, problems))}
 
-    async def _disturb(self, kind: str, seconds: float) -> Reply:
+    async def disturb(self, kind: str, seconds: float) -> Reply:
         client, numbers, value = self._clients[FOLLOWER], count(), neighbour.VALUE
         requests: dict[str, Request] = {
             "bulk": lambda: client.put_all(
@@ -87,10 +76,9 @@ def _list_keys(prefix: bytes, first: int) -> list[bytes]:
     return [b"%b%d" % (prefix, number) for number in range(first, first + TRANSACTION_KEYS)]
 
 
-async def run(spec: dict[str, Any]) -> None:
-    async with AsyncExitStack() as stack:
-        await serve(CommandHandler(stack, spec).handle_command)
+async def start(spec: Spec, stack: AsyncExitStack) -> Commands:
+    return Commands(stack, spec)
 
 
 if __name__ == "__main__":
-    uvloop.run(run(json.loads(sys.argv[1])))
+    run_load_process(start)

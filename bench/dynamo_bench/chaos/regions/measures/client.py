@@ -1,20 +1,16 @@
 """The measuring client process in one region; see `harness.clients`. Latencies are in ms."""
 
 import asyncio
-import json
-import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from itertools import count
 from random import Random
-from typing import Any
-
-import uvloop
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.clients import Reply, serve
+from dynamo_bench.harness.clients import Reply
 from dynamo_bench.harness.concurrency import for_each
+from dynamo_bench.harness.load_process import Spec, run_load_process
 from dynamo_client import RAW, Database, DynamoError, Table, Unavailable, connect
 
 CART, BULK, STOCK = "cart", "bulk", "stock"
@@ -31,14 +27,13 @@ class Commands:
         self._carts: dict[str, tuple[Table, list[bytes]]] = {}
         """By cluster: its table, and the context of each key."""
 
-    async def prepare(self, cluster: str, seeds: list[str] | None) -> Reply:
+    async def prepare(self, cluster: str, seeds: list[str] | None) -> None:
         """Fill the carts of a cluster; without `seeds`, of the regional one."""
         db = (
             await self._stack.enter_async_context(connect(*seeds, tls=False)) if seeds else self._db
         )
         table = db.table(CART, RAW)
         self._carts[cluster] = table, await self._put_batch(table, [f"k{n}" for n in range(KEYS)])
-        return {}
 
     async def get_and_put(self, cluster: str, rate: float, seconds: float) -> Reply:
         table, contexts = self._carts[cluster]
@@ -73,11 +68,10 @@ class Commands:
     async def write_hot_item(self, rate: float, seconds: float) -> Reply:
         return await self._run(lambda: self._db.strong(STOCK).put("hot", 1), rate, seconds)
 
-    async def fill(self, keys: int) -> Reply:
+    async def fill(self, keys: int) -> None:
         table = self._db.table(BULK, RAW)
         batches = ([self._new_key() for _ in range(BATCH)] for _ in range(keys // BATCH))
         await for_each(batches, lambda b: self._put_batch(table, b), in_flight=BATCHES_IN_FLIGHT)
-        return {}
 
     async def ping(self, address: str, port: int, times: int) -> Reply:
         """Time TCP handshakes, which the kernel answers."""
@@ -123,12 +117,10 @@ class Commands:
         return self._rng.randbytes(VALUE_BYTES)
 
 
-async def main(spec: dict[str, Any]) -> None:
-    async with AsyncExitStack() as stack:
-        database = connect(*spec["seeds"], regions=[spec["region"]], tls=False)
-        commands = Commands(stack, await stack.enter_async_context(database), spec["region"])
-        await serve(lambda do, **arguments: getattr(commands, do)(**arguments))
+async def start(spec: Spec, stack: AsyncExitStack) -> Commands:
+    db = connect(*spec["seeds"], regions=[spec["region"]], tls=False)
+    return Commands(stack, await stack.enter_async_context(db), spec["region"])
 
 
 if __name__ == "__main__":
-    uvloop.run(main(json.loads(sys.argv[1])))
+    run_load_process(start)

@@ -6,7 +6,6 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median, quantiles
 
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.regions.cluster import (
     EVERYWHERE,
     NODES_PER_REGION,
@@ -20,6 +19,7 @@ from dynamo_bench.chaos.regions.measures import client
 from dynamo_bench.chaos.regions.measures.client import BULK, CART, STOCK
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.cores import split_cores
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.shaped import LIMITS
 from dynamo_bench.harness.network.wan import Traffic

@@ -16,10 +16,10 @@ from typing import NoReturn
 from dynamo_bench.chaos.lifecycle.events.revert import QUICK_GC
 from dynamo_bench.chaos.lifecycle.stores import StoreChecker
 from dynamo_bench.chaos.lifecycle.waiting import Violation, eventually, find_unsettled
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.runner import Runner
 from dynamo_bench.harness.cluster import NODES, CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, run_both
+from dynamo_bench.harness.logs import Log, add_timestamps
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
@@ -102,7 +102,8 @@ class _Drill:
         self, nodes: NodeGroup, client: VisitClient, stores: StoreChecker, in_flight: int, log: Log
     ) -> None:
         self._reverted, self._client, self._stores = nodes.by_name[nodes.names[0]], client, stores
-        self._in_flight, self._log, self._started_s = in_flight, log, time.monotonic()
+        self._in_flight = in_flight
+        self._log = add_timestamps(log)
         self._unread = asyncio.Queue[tuple[float, list[Visit]] | None]()
         """Written batches, with the time at which to read them. None follows the last."""
 
@@ -116,32 +117,32 @@ class _Drill:
         await self._stores.wait_for_copies(list_keys(lasting), COPIES)
         await self._stores.wait_until_deleted(list_keys(deleted))
         await self._for_each(lasting, self._client.verify)
-        self._report(f"each store has the {len(lasting):,} lasting visits, and no deleted one")
+        self._log(f"each store has the {len(lasting):,} lasting visits, and no deleted one")
         await self._for_each(lasting, self._client.delete)
         await self._stores.wait_until_collected(list_keys(visits))
-        self._report("each store is empty: no value, tombstone or hint")
+        self._log("each store is empty: no value, tombstone or hint")
 
     async def _replay(self, visits: list[Visit], deleted: list[Visit]) -> None:
         node, quarter, half = self._reverted, len(visits) // 4, len(visits) // 2
         await self._write(visits[:quarter])
         await self._stores.wait_for_copies(list_keys(deleted), COPIES)
         image = await node.take_image("image")
-        self._report(f"took an image of {node.name} after {quarter:,} visits")
+        self._log(f"took an image of {node.name} after {quarter:,} visits")
         await self._for_each(deleted, self._client.delete)
         # The visits from here to the half are still live at the revert.
         recent = half - min(BATCH_VISITS, quarter // 2)
         await self._write(visits[quarter:recent])
         await self._stores.wait_until_collected(list_keys(deleted))
-        self._report(f"deleted {len(deleted):,} of them; their tombstones are collected")
+        self._log(f"deleted {len(deleted):,} of them; their tombstones are collected")
         await self._write(visits[recent:half])
         await run_both(self._revert(image), self._write(visits[half:]))
-        self._report(f"wrote all {len(visits):,} visits")
+        self._log(f"wrote all {len(visits):,} visits")
         self._unread.put_nowait(None)
 
     async def _revert(self, image: Path) -> None:
-        self._report(f"reverting {self._reverted.name}")
+        self._log(f"reverting {self._reverted.name}")
         await self._reverted.revert(image, PATIENCE_S)
-        self._report(f"{self._reverted.name} is healthy")
+        self._log(f"{self._reverted.name} is healthy")
 
     async def _write(self, visits: list[Visit]) -> None:
         for batch in batched(visits, BATCH_VISITS, strict=False):
@@ -159,6 +160,3 @@ class _Drill:
         self, visits: Sequence[Visit], do: Callable[[Visit], Awaitable[None]]
     ) -> None:
         await for_each(visits, do, in_flight=self._in_flight)
-
-    def _report(self, step: str) -> None:
-        self._log(f"{time.monotonic() - self._started_s:6.1f} s  {step}")

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dynamo_bench.chaos.lifecycle.load import TRANSIENT
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
-from dynamo_bench.chaos.plan import Log
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.retail.dataset import HEADER, Invoice
 from dynamo_bench.harness.stores import StoredKey
 from dynamo_bench.performance.retail.replay import Line, cart_lines, compare_cart, merge_siblings

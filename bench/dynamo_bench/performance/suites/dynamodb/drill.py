@@ -9,9 +9,9 @@ from pathlib import Path
 from dynamo_bench.chaos.lifecycle.deployment import Deployment
 from dynamo_bench.chaos.lifecycle.waiting import Violation
 from dynamo_bench.chaos.operator import CommandFailed
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.memory import read_peak_bytes
 from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.performance.suites.dynamodb.retail import TABLE, Report, load, verify

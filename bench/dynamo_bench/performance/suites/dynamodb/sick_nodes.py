@@ -26,11 +26,11 @@ from dynamo_bench.chaos.dynamodb.gateways import GATEWAY_OFFSET, GatewayServer
 from dynamo_bench.chaos.lifecycle.events.doctor import ANY_VERDICT
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually, find_unsettled
 from dynamo_bench.chaos.operator import CommandFailed, Operator
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.chaos.runner import run_in_temporary_directory
 from dynamo_bench.harness.cluster import NODES, CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, run_both
 from dynamo_bench.harness.dynamodb import ConnectionPool
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.names import node_names
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually, find_unsettled
 from dynamo_bench.chaos.operator import CommandFailed, Operator
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.cluster import NODES, CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import run_both
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.machine import count_disk_bytes
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup

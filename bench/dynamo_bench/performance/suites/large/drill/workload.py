@@ -10,8 +10,8 @@ from random import Random
 
 from dynamo.ring import partition_of, token_of
 from dynamo_bench.chaos.lifecycle.waiting import Violation
-from dynamo_bench.chaos.plan import Log
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.retail.dataset import Invoice
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_bench.performance.retail.expiry.visits import SESSIONS, Visit, VisitClient
