@@ -4,6 +4,8 @@ Gate a new message on the version negotiated for its link: `Link.version` in a c
 `CoordinatorState.versions.links` in the core. Gate a new disk format, and anything that every
 member must understand, on the cluster's active version, `CoordinatorState.protocol`. See
 design/membership.md#rolling-upgrades.
+
+A release raises the floor, and the gates at or below it are then deleted.
 """
 
 from dataclasses import dataclass, field
@@ -11,8 +13,6 @@ from typing import Final
 
 from dynamo.model.types import NodeId
 
-PROTOCOL_MIN: Final = 9
-"""The first release's version. Nodes always accept it from clients."""
 PROTOCOL_10: Final = 10
 PROTOCOL_11: Final = 11
 PROTOCOL_12: Final = 12
@@ -23,8 +23,19 @@ PROTOCOL_16: Final = 16
 PROTOCOL_17: Final = 17
 PROTOCOL_18: Final = 18
 PROTOCOL_19: Final = 19
+PROTOCOL_MIN: Final = PROTOCOL_18
+"""The floor: the last release's version. Older nodes and clients are refused, and an older store
+is raised to it before its node serves (`dynamo_node.runtime.older_store`)."""
+OLDEST_RELEASE: Final = "0.10.0"
+"""The release that added PROTOCOL_MIN, for messages."""
 PROTOCOL_MAX: Final = PROTOCOL_19
 """The newest version that this code supports."""
+
+# Versions below the floor matter only to the reader of an older store.
+UNRECORDED_PROTOCOL: Final = 9
+"""The version of a store that has recorded none, as those of the first release."""
+FIXED_FINGERPRINT_PROTOCOL: Final = 13
+"""A store below this version has the fingerprint of the `limits` in cluster.yml."""
 
 # The version that added each feature. Compare a version with these names, never with a number.
 # Each comment says whose version decides: the link's, the cluster's, or both.

@@ -71,7 +71,6 @@ from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.model.workers import node_of
 from dynamo.pacing import Governor
 from dynamo.ports import BEHIND, NO_HINT, NOT_READY, RecordStore
-from dynamo.protocol import V_DIFFERENCE_SCANS
 from dynamo.repair.backup.archive import ArchiveService
 from dynamo.repair.handoff.copy_plan import CopyPlan
 from dynamo.repair.handoff.transfers import COPIED, KEPT, Transfers, decode_copied
@@ -164,7 +163,7 @@ class NodeCore:
     ) -> None:
         """`missing`: partitions lost with a disk, which are rebuilt before they count for reads."""
         self._identity, self._store, self._metrics = identity, store, metrics
-        upgrades = UpgradeManager(identity.node, store, lambda: self.topology.members)
+        upgrades = UpgradeManager(identity.node, store, lambda: self.topology)
         self.reconfiguration = ReconfigurationManager(
             Voter(identity.node, identity.incarnation),
             membership.state,
@@ -183,7 +182,7 @@ class NodeCore:
         """The configuration with the current epoch's tables."""
         if membership.state.founder or self.topology.since(identity.node):
             self._note_membership()
-        peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions)
+        peers = Peers(identity.node, lambda: self.topology.members, upgrades.versions.links)
         run = f"{identity.actor} {identity.boot_count} {identity.started_ms}"
         self.policies = PolicyService(peers, run, store, config.security)
         has_authorization = config.security.authorization != "disabled"
@@ -195,7 +194,6 @@ class NodeCore:
             identity.actor if node.durability == "fsync" else run,
             node.limits.archive_bytes_max,
             lambda: self.topology.epoch,
-            lambda: upgrades.versions.active,
             lambda: self.policies.policy.encoded,
             lambda: self._is_on_image and self.kernel.missing_partitions() > 0,
         )
@@ -209,14 +207,13 @@ class NodeCore:
             timing.skew_ms_max, timing.handshake_timeout_ms, timing.probe_interval_ms
         )
         self._saved_clock = SavedClock(store, self.clock)
-        self.marks = ProgressMarks(store, upgrades.versions.links, timing.exchange_interval_ms)
+        self.marks = ProgressMarks(store, timing.exchange_interval_ms)
         self.witness_wait = WitnessWait(timing.handshake_timeout_ms)
         self.reconfiguration.awaited_witnesses = self.witness_wait.awaited
         self._reverted = RevertedDisks(
             identity.node,
             identity.incarnation,
             store,
-            upgrades.versions.links,
             has_recovered=self._has_recovered,
             is_owner=lambda: identity.node in self.topology.ring.names,
         )
@@ -648,6 +645,6 @@ class NodeCore:
         )
 
     def _pack_leaves(self, source: NodeId, partition: PartitionId) -> PackedLeaves | None:
-        if self.kernel.state.versions.links.get(source, 0) < V_DIFFERENCE_SCANS:
+        if source not in self.kernel.state.versions.links:
             return None
         return self.kernel.components.differences.pack_leaves(partition)

@@ -7,17 +7,16 @@ from dynamo.messages.permissions import WRITE_ITEM
 from dynamo.messages.registry import Recovery, declare
 from dynamo.model.pr import NO_PR
 from dynamo.model.types import TableId
-from dynamo.reasons import Reason
 from dynamo.util.durations import TTL_MS_MAX, TTL_MS_MIN
 
 FOREVER_MS = -1
 """As `ttl_ms`: never expire, even if the table has a TTL."""
 KEEP_MS = -(1 << 40)
 """As a StrongPut's `ttl_ms`: an existing item keeps its expiry, and a new one gets the table's TTL.
-A Put's `ttl_ms` below it is KEEP_MS minus an expiry time. Both need protocol 12."""
+A Put's `ttl_ms` below it is KEEP_MS minus an expiry time."""
 _LATEST_EXPIRY_MS = 1 << 47
 NOT_REPORTED = -1
-"""As a response's `expires_ms`: unknown, as from or through a node before protocol 12."""
+"""As a response's `expires_ms`: unknown, as after a retry whose value was replaced."""
 
 
 class Touch(NamedTuple):
@@ -33,11 +32,11 @@ class Touch(NamedTuple):
     ttl_ms: int
     w: int
     stamp: int = 0
-    """The caller's clock; newer values need a confirmation. 0 extends any value. Protocol 16."""
+    """The caller's clock; newer values need a confirmation. 0 extends any value."""
     confirmed: bytes = b""
-    """The `operations` of a `ConfirmTouch`. Protocol 16."""
+    """The `operations` of a `ConfirmTouch`."""
     pr: int = NO_PR
-    """See `dynamo.model.pr`. Protocol 18."""
+    """See `dynamo.model.pr`."""
 
 
 _ABSENT = 0, b"", NO_PR
@@ -49,7 +48,7 @@ TOUCH = declare(
 class GetAndTouch(NamedTuple):
     """A Touch that reads at least `r` owners (0: the table's R) and is answered by a GetResponse.
 
-    The response has no payload if no value was extended. Needs protocol 15 on the client's link.
+    The response has no payload if no value was extended.
     """
 
     kind: int
@@ -76,8 +75,6 @@ GET_AND_TOUCH = declare(
     recovery=Recovery.REFUSE,
     absent=_ABSENT,
 )
-NO_GET_AND_TOUCH = Failure(Code.INVALID_REQUEST, "get_and_touch needs a node with protocol 15")
-"""Not sent by nodes. The client reacts to it with a touch and a get."""
 
 
 class TouchResponse(NamedTuple):
@@ -95,7 +92,7 @@ TOUCH_RESPONSE = declare(TouchResponse, 121)
 class ConfirmTouch(NamedTuple):
     """The item has a value that is newer than the touch's stamp (`dynamo.records.touch_scope`).
 
-    A caller that still waits repeats the touch with `operations`. Protocol 16.
+    A caller that still waits repeats the touch with `operations`.
     """
 
     kind: int
@@ -118,12 +115,6 @@ def validate_ttl(ttl_ms: int) -> Failure | None:
 def validate_put_ttl(ttl_ms: int) -> Failure | None:
     """Like `validate_ttl`, but accept an expiry time."""
     return None if 0 < KEEP_MS - ttl_ms < _LATEST_EXPIRY_MS else validate_ttl(ttl_ms)
-
-
-def is_refused_by_old_node(failure: Failure) -> bool:
-    """Return whether a node before protocol 12 did not understand KEEP_MS or an expiry time."""
-    is_final = failure.code is Code.INVALID_REQUEST and not failure.unknown
-    return is_final and failure.reason is Reason.NEGATIVE_TTL
 
 
 def validate_touch_ttl(ttl_ms: int, table_ttl_ms: int) -> Failure | None:

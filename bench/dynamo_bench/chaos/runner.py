@@ -7,22 +7,27 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import SystemRandom
-from typing import NoReturn, TypeVar
+from typing import NoReturn, Protocol
 
 import typer
 import uvloop
 
-from dynamo_bench.chaos.checks.verdicts import Verdict
+from dynamo_bench.chaos.checks.verdicts import Verdict, have_passed
 from dynamo_bench.chaos.report import show_verdicts
 from dynamo_bench.harness import output
+from dynamo_bench.harness.concurrency import find_first_error
 
-T = TypeVar("T")
-Execute = Callable[[Path, AsyncExitStack], Awaitable[T]]
+type Execute[T] = Callable[[Path, AsyncExitStack], Awaitable[T]]
 """Runs a scenario in a directory. What it pushes on the stack is stopped afterwards."""
 
 SEED_MAX = 1 << 32
 _EVIDENCE = ("*.log", "*.yml", "journal-*", "*.pickle")
 """The logs, the configuration and the clients' histories."""
+
+
+class Judged(Protocol):
+    @property
+    def verdicts(self) -> Sequence[Verdict]: ...
 
 
 class Runner:
@@ -37,7 +42,27 @@ class Runner:
         for line in text.splitlines():
             self.out.print(line, style="dim", soft_wrap=True)
 
-    def run(self, execute: Execute[T], *, holds: Callable[[T], bool], keep_data: bool = False) -> T:
+    def run_drill[T: Judged](
+        self,
+        execute: Execute[T],
+        report: Callable[[T], Mapping[str, object]],
+        *,
+        accepts_inconclusive: bool = False,
+    ) -> NoReturn:
+        """`run` a scenario, and `finish` with its verdicts.
+
+        `report` shows the result's figures, and returns them for JSON.
+        """
+
+        def holds(result: T) -> bool:
+            return have_passed(result.verdicts, accepts_inconclusive=accepts_inconclusive)
+
+        result = self.run(execute, holds=holds)
+        self.finish(holds(result), report(result), result.verdicts)
+
+    def run[T](
+        self, execute: Execute[T], *, holds: Callable[[T], bool], keep_data: bool = False
+    ) -> T:
         """Run a scenario in a new directory. Raises its first error.
 
         After an error or a result that does not hold, the logs stay, and with `keep_data` all else.
@@ -87,10 +112,7 @@ async def _execute[T](directory: Path, execute: Execute[T]) -> T:
         async with AsyncExitStack() as stack:
             return await execute(directory, stack)
     except BaseExceptionGroup as errors:
-        error: BaseException = errors
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        raise error from None
+        raise find_first_error(errors) from None
 
 
 def _delete_data(directory: Path) -> None:

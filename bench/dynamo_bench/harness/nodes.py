@@ -18,6 +18,8 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
+import psutil
+
 from dynamo.config import Durability
 from dynamo.toolkit.process.child import ChildProcess, python_command
 from dynamo_bench.harness.cluster import CannotMeasure
@@ -151,6 +153,16 @@ class NodeGroup:
         statuses = await asyncio.gather(*(node.stop() for node in self._members))
         return [*statuses, *self.left]
 
+    async def stop_and_list_problems(self) -> list[str]:
+        """Stop all members. Describe each node that has logged an exception or ended badly."""
+        statuses = await self.stop()
+        exceptions = [
+            f"{name} logged an exception; its log ends with:\n{node.log_tail()}"
+            for name, node in self.by_name.items()
+            if node.has_logged_exception()
+        ]
+        return exceptions + [f"a node exited with status {each}" for each in statuses if each]
+
     @property
     def _members(self) -> list[Daemon]:
         return [self.by_name[name] for name in self.names]
@@ -243,9 +255,8 @@ class Daemon:
 
     def _list_workers(self) -> list[int]:
         """Return the running node's child processes."""
-        with suppress(OSError, CannotMeasure):
-            children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
-            return [*map(int, children.split())]
+        with suppress(psutil.NoSuchProcess, CannotMeasure):
+            return [child.pid for child in psutil.Process(self.pid).children()]
         return []
 
     def wipe(self) -> None:
@@ -356,6 +367,6 @@ def build_node_config(
 
 def _is_running(pid: int) -> bool:
     """Return whether a process may still hold its files; a zombie does not."""
-    with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    with suppress(psutil.NoSuchProcess):
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
     return False

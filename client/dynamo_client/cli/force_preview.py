@@ -35,7 +35,7 @@ async def preview_force(
     db: Database, lost: Sequence[str], nodes: dict[str, dict[str, Any]]
 ) -> ForcePreview:
     """`nodes` has the members' statuses. Raises InvalidRequest or Unavailable."""
-    topology, protocol = await fetch_topology(db), await db.active_protocol()
+    topology = await fetch_topology(db)
     up = {NodeId(name) for name, node in nodes.items() if node["state"] != "unreachable"}
     incomplete = {name for name, node in nodes.items() if node.get("partitions_missing")}
     incomplete.update(name for name in topology.given_up if name not in up)
@@ -43,7 +43,7 @@ async def preview_force(
     down = tuple(sorted({*topology.members} - up))
     command = ForceChange(tuple(map(NodeId, lost)), listed, down)
     change = RingChange(topology, list_quorums(topology)) if topology.is_joint else None
-    rewinder = Rewinder(protocol, wall_ms=0, draw_id_gap=int)
+    rewinder = Rewinder(wall_ms=0, draw_id_gap=int)
     plan = plan_force(command, topology, change, topology.voters[0], up, rewinder)
     effects = list_effects(topology, plan.topology)
     notes = describe_effects(effects)

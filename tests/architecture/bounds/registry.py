@@ -397,7 +397,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "requests in flight of a repair pass between regions, and the size of a response",
-        ("dynamo.repair.passes.tasks:TASKS_MAX", "dynamo.repair.passes.responder:PAGE_BYTES_MAX"),
+        ("dynamo.repair.passes.puller:TASKS_MAX", "dynamo.repair.passes.responder:PAGE_BYTES_MAX"),
         "the other trees and records follow",
         "dynamo_in_sync_age_seconds",
         "unit/dynamo/repair/test_passes.py::test_requests_in_flight_and_pages_are_bounded",
@@ -458,10 +458,7 @@ OPERATIONS: tuple[Bound, ...] = (
     ),
     Bound(
         "records transferred per anti-entropy step",
-        (
-            "dynamo.repair.passes.responder:LOCAL_PAGE_BYTES_MAX",
-            "dynamo.repair.anti_entropy.older_releases:READ_BYTES_MAX",
-        ),
+        ("dynamo.repair.passes.responder:LOCAL_PAGE_BYTES_MAX",),
         "the rest wait for the next request or response",
         "dynamo_anti_entropy_bytes_total",
         f"{_EXCHANGE_TEST}::test_pages_are_bounded_in_keys_and_bytes",
@@ -896,6 +893,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.messages.hello:Hello.version_max": "protocol version",
     "dynamo.wire.tls.credentials:PEM_BYTES_MAX": "how much of a file is searched for a PEM label",
     "dynamo.wire.tracing.propagation:HEADER_CHARS_MAX": "length of a trace header",
+    "dynamo_node.runtime.older_store:CALLERS_MAX": "addresses to greet; the others call again",
     "dynamo.protocol:PROTOCOL_MAX": "protocol version",
     "dynamo_client.backups.incremental.comparison:CHANGED_KEYS_MAX": "more: the partition is read",
     "dynamo_client.backups.snapshots.manifest:BUFFER_BYTES_MAX": "record size in a snapshot",

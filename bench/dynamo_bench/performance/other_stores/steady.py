@@ -22,18 +22,21 @@ from array import array
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from itertools import batched
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import numpy as np
+import psutil
 from rich.table import Table
 
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.cluster import CannotMeasure, read_anonymous_bytes
+from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.concurrency import for_each
 from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import numeric_columns
 from dynamo_bench.performance.other_stores.adapter import (
     AdapterOptions,
@@ -147,14 +150,16 @@ async def _measure_case(
 async def _fill(store: StoreAdapter, plan: SteadyPlan) -> None:
     value = os.urandom(plan.value_bytes)
 
-    async def write(first: int) -> None:
-        keys = [b"u%d" % number for number in range(first, min(first + FILL_KEYS, plan.keys))]
+    async def write(numbers: Sequence[int]) -> None:
+        keys = [b"u%d" % number for number in numbers]
         if store.batching is None:
             await for_each(keys, lambda key: store.put(key, value), in_flight=FILLS_IN_FLIGHT)
         else:
             await store.batching.put(keys, value)
 
-    await for_each(range(0, plan.keys, FILL_KEYS), write, in_flight=FILLS_IN_FLIGHT)
+    await for_each(
+        batched(range(plan.keys), FILL_KEYS, strict=False), write, in_flight=FILLS_IN_FLIGHT
+    )
 
 
 async def _run_load(store: StoreAdapter, plan: SteadyPlan, put_share: float) -> SteadyResult:
@@ -204,12 +209,8 @@ async def _run_load(store: StoreAdapter, plan: SteadyPlan, put_share: float) -> 
 def _read_usage(pids: Sequence[int]) -> tuple[float, int, int]:
     """Return the processes' CPU seconds, and the bytes that they wrote to and read from disks."""
     cpu_s = read_cpu_s(pids)
-    counts: Counter[str] = Counter()
-    for pid in pids:
-        for line in Path(f"/proc/{pid}/io").read_text().splitlines():
-            name, _, count = line.partition(": ")
-            counts[name] += int(count)
-    return cpu_s, counts["write_bytes"], counts["read_bytes"]
+    counts = [psutil.Process(pid).io_counters() for pid in pids]
+    return cpu_s, sum(each.write_bytes for each in counts), sum(each.read_bytes for each in counts)
 
 
 def _list_costs(result: SteadyResult) -> tuple[float | None, ...]:

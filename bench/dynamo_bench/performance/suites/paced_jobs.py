@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
@@ -20,12 +20,13 @@ from dynamo.toolkit.process.child import python_command
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.load import Load, Workload
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import STRICT, NodeGroup
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites import catch_up
-from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
+from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan
 from dynamo_bench.performance.suites.strong_catch_up import (
     BATCH_KEYS,
     BATCH_TIMEOUT_MS,
@@ -244,11 +245,12 @@ class _Work:
             pause_s = min(max(half_s, SCRAPE_S_MIN), SCRAPE_S_MAX)
 
     async def _write(self, batch_put: Callable[..., Awaitable[Sequence[Any]]]) -> None:
-        keys, value = self._plan.keys, b"v" * self._plan.value_bytes
+        value = b"v" * self._plan.value_bytes
 
-        async def write_batch(first: int) -> None:
-            ids = [str(next(self._numbers)) for _ in range(min(BATCH_KEYS, keys - first))]
+        async def write_batch(batch: Sequence[int]) -> None:
+            ids = [str(next(self._numbers)) for _ in batch]
             writes = [(id, {"id": id, "value": value}) for id in ids]
             raise_first_error(await batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
-        await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
+        batches = batched(range(self._plan.keys), BATCH_KEYS, strict=False)
+        await for_each(batches, write_batch, in_flight=BATCHES_IN_FLIGHT)

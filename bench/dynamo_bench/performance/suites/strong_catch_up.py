@@ -10,7 +10,7 @@ No client reads the missed items. They are counted in n3's own store.
 import asyncio
 import time
 from collections.abc import Sequence
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,13 +18,14 @@ from dynamo_bench.chaos.lifecycle.waiting import Problem, Violation, eventually
 from dynamo_bench.harness.cluster import CannotMeasure, free_base_port
 from dynamo_bench.harness.concurrency import for_each, raise_first_error
 from dynamo_bench.harness.cpu import read_cpu_s
+from dynamo_bench.harness.logs import Log
 from dynamo_bench.harness.measure import LatencyStats
 from dynamo_bench.harness.network.addresses import assign_addresses
 from dynamo_bench.harness.nodes import NodeGroup
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.stores import read_payloads
 from dynamo_bench.performance.suites import catch_up
-from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan, Log
+from dynamo_bench.performance.suites.catch_up import LAGGING_NODE, NAMES, CatchUpPlan
 from dynamo_bench.performance.suites.large.cluster import has_compared_all
 from dynamo_client import RAW, Database, connect
 
@@ -185,12 +186,12 @@ class _Scenario:
     async def _write(self, name: str, prefix: bytes, keys: int) -> None:
         table = self._db.strong(name) if name == STRONG else self._db.table(name)
 
-        async def write_batch(first: int) -> None:
-            numbers = range(first, min(first + BATCH_KEYS, keys))
+        async def write_batch(numbers: Sequence[int]) -> None:
             writes = [(b"%b %d" % (prefix, number), self._value) for number in numbers]
             raise_first_error(await table.batch_put(writes, timeout_ms=BATCH_TIMEOUT_MS))
 
-        await for_each(range(0, keys, BATCH_KEYS), write_batch, in_flight=BATCHES_IN_FLIGHT)
+        batches = batched(range(keys), BATCH_KEYS, strict=False)
+        await for_each(batches, write_batch, in_flight=BATCHES_IN_FLIGHT)
 
     async def _count_held(self, table: str, prefix: bytes) -> int:
         def count_in_store() -> int:

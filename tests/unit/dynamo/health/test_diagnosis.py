@@ -1,14 +1,12 @@
 """Each fault gives its finding, with the right severity and node, and no other."""
 
 from collections.abc import Collection
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from dynamo.config import TableConfig
-from dynamo.messages.kv import STATUS_REQUEST
 from dynamo.model.types import NodeId, TableId
 from dynamo.ring.joint import Rings
 from dynamo.ring.placement import plan
@@ -31,10 +29,8 @@ from dynamo.toolkit.health.reports import (
     OpenRestore,
     PeerView,
     RingChange,
-    TreeCounts,
     Versions,
     Vitals,
-    fetch_report,
 )
 from dynamo.toolkit.health.stopping import assess_stop
 
@@ -127,7 +123,7 @@ def test_lost_votes_are_forced_only_after_a_recovery(
         ({"partitions_missing": 3}, "nodes", "warning"),
         ({"peers": {"n1": "up", "n3": "down"}}, "nodes", "warning"),
         ({"hints_bytes": 81}, "replication", "warning"),
-        ({"in_sync_age_ms": 700_000}, "replication", "warning"),
+        ({"copies": (CopyGroup(compared_age_ms=700_000),)}, "replication", "warning"),
         ({"clients_limit": 40}, "limits", "warning"),
         ({"clients": 91}, "limits", "warning"),
         ({"memtable_bytes": 95}, "limits", "warning"),
@@ -259,20 +255,6 @@ def test_versions() -> None:
     assert summarize(cluster) == [("versions", "note", None)]
 
 
-async def test_an_older_node_is_sent_only_a_status_request() -> None:
-    async def ask(kind: int, *_: object) -> object:
-        assert kind == STATUS_REQUEST
-        return SimpleNamespace(status={"state": "serving", "peers": {"n1": "up", "n3": "up"}})
-
-    cluster = build_cluster()
-    nodes = {**cluster.nodes, "n2": await fetch_report(ask, "h:1")}
-    cluster = cluster._replace(nodes=nodes)
-    assert summarize(cluster) == [("versions", "warning", None)]
-    for check in ("disks", "pauses", "links", "limits"):
-        assert diagnose(cluster).verdict(check) == "unknown"
-    assert [assess_stop(cluster, at).verdict for at in ("n1", "n2")] == ["caution", "safe"]
-
-
 def test_a_node_that_did_not_shut_down_may_need_a_restart() -> None:
     cluster = build_cluster(down=["n2"])
     ((_, silent),) = diagnose(cluster).findings
@@ -298,9 +280,9 @@ def test_one_lossy_link_makes_no_node_sick() -> None:
 
 
 def test_a_node_that_has_not_caught_up_blocks_a_stop_unless_it_is_the_sick_one() -> None:
-    behind = {"n1": TreeCounts(32, 25), "n3": TreeCounts(32, 32)}
-    assert assess_stop(alter(build_cluster(), "n2", in_sync=behind), "n3").verdict == "unsafe"
-    sick = alter(build_cluster(), "n2", in_sync=behind, disk_wait_s=60.0)
+    behind = (CopyGroup((SLOPPY.name,), 32, unconfirmed={"n1": (1, 2), "n3": (1, 2)}),)
+    assert assess_stop(alter(build_cluster(), "n2", copies=behind), "n3").verdict == "unsafe"
+    sick = alter(build_cluster(), "n2", copies=behind, disk_wait_s=60.0)
     assert assess_stop(sick, "n2").verdict == "safe"
 
 

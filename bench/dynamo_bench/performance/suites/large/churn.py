@@ -10,7 +10,7 @@ from array import array
 from collections import Counter, deque
 from collections.abc import AsyncIterator
 from enum import StrEnum
-from itertools import count
+from itertools import batched, count
 from pathlib import Path
 from random import Random
 from statistics import mean
@@ -23,8 +23,8 @@ from dynamo.storage.offline import read_store
 from dynamo.storage.port import EngineOptions
 from dynamo.strong.gc.due_times import find_acceptor_due
 from dynamo_bench.harness.arrivals import arrivals, open_loop
-from dynamo_bench.harness.cluster import read_anonymous_bytes
 from dynamo_bench.harness.measure import closed_loop, compute_stats
+from dynamo_bench.harness.memory import read_anonymous_bytes
 from dynamo_bench.harness.output import Check
 from dynamo_bench.performance.suites.large.cluster import LargeCluster
 from dynamo_client import RAW, DynamoError, OutcomeUnknown, StrongTable, Table, connect
@@ -165,7 +165,7 @@ def _check_growth(samples: list[_Sample]) -> list[Check]:
     checks, size = [], len(samples) // PERIODS
     for column, (name, unit) in enumerate(_FIGURES):
         values = [sample[column] for sample in samples]
-        means = [mean(values[at : at + size]) for at in range(0, len(values), size)]
+        means = [mean(period) for period in batched(values, size, strict=False)]
         for number, value in enumerate(means, 1):
             checks.append(Check(f"{name}, fifth {number}", value, unit, "", True))
         ratio, bound = means[-1] / max(means[PERIODS // 2], 1), f"≤ {GROWTH_MAX}"
