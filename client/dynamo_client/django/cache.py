@@ -41,7 +41,7 @@ from dynamo_client._requests.ttl import Ttl
 from dynamo_client.codecs import decode_value
 from dynamo_client.django.outages import CircuitBreaker
 from dynamo_client.django.tables import CACHED_LOCATIONS, clamp_ttl, get_client, hash_key
-from dynamo_client.sync import Codec, IgnoredSetting, NotFound, TableMapping
+from dynamo_client.sync import Client, Codec, IgnoredSetting, NotFound, TableMapping
 
 T = TypeVar("T")
 
@@ -72,14 +72,15 @@ class _Entry(NamedTuple):
     expires_at_s: float | None
     pickled: bytes
 
-    @property
-    def is_live(self) -> bool:
-        return self.expires_at_s is None or self.expires_at_s > time.time()
+    def is_live(self, now_s: float) -> bool:
+        return self.expires_at_s is None or self.expires_at_s > now_s
 
 
 class _Converted(Exception):
     """Another worker has stored a fixed-width integer, whose increments would starve an update."""
 
+
+type _Entries = TableMapping[_Entry]
 
 _CODEC: Codec[_Entry] = Codec("msgpack", msgpack.Encoder().encode, msgpack.Decoder(_Entry).decode)
 
@@ -103,44 +104,39 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         self._ignores_exceptions = options.get("IGNORE_EXCEPTIONS") == 1
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        entry = self._call(TableMapping.get, self._build_key(key, version))
-        return pickle.loads(entry.pickled) if entry and entry.is_live else default
+        entry = self._call(_get, self._build_key(key, version))
+        return pickle.loads(entry.pickled) if entry else default
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         names = {key: self._build_key(key, version) for key in keys}
-        found = self._call(TableMapping.get_many, names.values()) or {}
+        found = self._call(_get_many, names.values()) or {}
         return {
-            key: pickle.loads(entry.pickled)
-            for key, name in names.items()
-            if (entry := found.get(name)) and entry.is_live
+            key: pickle.loads(found[name].pickled) for key, name in names.items() if name in found
         }
 
     def set(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> None:
         """Store a value. If it does not fit, delete the outdated one and raise the refusal."""
-        expires_at_s, ttl = self._find_expiry(timeout)
-        self._call(_set, self._build_key(key, version), _build_entry(expires_at_s, value), ttl)
+        self._call(_set, self._build_key(key, version), _pickle(value), self._find_ttl_s(timeout))
 
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
         """Store all values that fit, and return the other keys, which then have no value."""
-        expires_at_s, ttl = self._find_expiry(timeout)
         names = {key: self._build_key(key, version) for key in data}
-        entries = {names[key]: _build_entry(expires_at_s, value) for key, value in data.items()}
-        failed = self._call(_set_many, entries, ttl)
+        pickles = {names[key]: _pickle(value) for key, value in data.items()}
+        failed = self._call(_set_many, pickles, self._find_ttl_s(timeout))
         return [key for key, name in names.items() if failed is None or name in failed]
 
     def add(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
-        expires_at_s, ttl = self._find_expiry(timeout)
-        entry = _build_entry(expires_at_s, value)
-        return bool(self._call(_add, self._build_key(key, version), entry, ttl))
+        name = self._build_key(key, version)
+        return bool(self._call(_add, name, _pickle(value), self._find_ttl_s(timeout)))
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        return bool(self._call(_touch, self._build_key(key, version), *self._find_expiry(timeout)))
+        return bool(self._call(_touch, self._build_key(key, version), self._find_ttl_s(timeout)))
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
         try:
@@ -152,11 +148,11 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         return bool(self._call(_delete, self._build_key(key, version)))
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        self._call(TableMapping.delete_many, [self._build_key(key, version) for key in keys])
+        self._call(_delete_many, [self._build_key(key, version) for key in keys])
 
     def clear(self) -> None:
         """Delete every entry of the table, whatever its key prefix."""
-        self._call(TableMapping.clear)
+        self._call(_clear)
 
     # Django's own async methods make one call for each key, and its `aincr` is not atomic.
 
@@ -175,14 +171,17 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         return await sync_to_async(self.incr)(key, delta, version)
 
     def _call(self, operation: Callable[..., T], *arguments: Any) -> T | None:
-        """Apply an operation to the mapping. Return None if `IGNORE_EXCEPTIONS` hides a failure."""
-        mapping, breaker = _open_cache(self._url, self._table_name)
+        """Call an operation with the mapping and the cluster time, on which all workers agree.
+
+        Return None if `IGNORE_EXCEPTIONS` hides a failure.
+        """
+        client, mapping, breaker = _open_cache(self._url, self._table_name)
         if not self._ignores_exceptions:
-            return operation(mapping, *arguments)
+            return operation(mapping, client.time_ms() / 1000, *arguments)
         if breaker.skips_call():
             return None
         try:
-            return operation(mapping, *arguments)
+            return operation(mapping, client.time_ms() / 1000, *arguments)
         except (Unavailable, StorageFailed, ValueTooLarge) as error:
             reraise_interrupt(error)
             breaker.record_failure(operation.__name__.lstrip("_"), error)
@@ -193,18 +192,18 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         is_readable = len(full) <= READABLE_KEY_LENGTH and not _UNREADABLE.search(full)
         return full if is_readable else hash_key(full)
 
-    def _find_expiry(self, timeout: Any) -> tuple[float, Ttl]:
-        """Return the expiry to store and the item's TTL. None would shift an integer's offset."""
-        if (expires_at_s := self.get_backend_timeout(timeout)) is None:
-            return inf, "never"
-        return float(expires_at_s), clamp_ttl(expires_at_s - time.time())
+    def _find_ttl_s(self, timeout: Any) -> float:
+        """Return infinity for never, because a stored None would shift an integer's offset."""
+        expires_at_s = self.get_backend_timeout(timeout)
+        return inf if expires_at_s is None else float(expires_at_s) - time.time()
 
 
 @lru_cache(CACHED_LOCATIONS)
-def _open_cache(url: str | PurePath, table: str) -> tuple[TableMapping[_Entry], CircuitBreaker]:
-    mapping = get_client(url).mapping(table, _CODEC)
+def _open_cache(url: str | PurePath, table: str) -> tuple[Client, _Entries, CircuitBreaker]:
+    client = get_client(url)
+    mapping = client.mapping(table, _CODEC)
     # Probes use random keys, so that the loss of a few partitions does not disable the whole cache.
-    return mapping, CircuitBreaker(table, probe=lambda: mapping.get(os.urandom(8).hex()))
+    return client, mapping, CircuitBreaker(table, probe=lambda: mapping.get(os.urandom(8).hex()))
 
 
 def _warn_of_ignored(options: Mapping[str, Any]) -> None:
@@ -216,30 +215,43 @@ def _warn_of_ignored(options: Mapping[str, Any]) -> None:
         warnings.warn(problem, IgnoredSetting, stacklevel=3)
 
 
-def _build_entry(expires_at_s: float, value: Any) -> _Entry:
+def _pickle(value: Any) -> bytes:
     if type(value) is int and value.bit_length() < 64:
-        number = value.to_bytes(8, "little", signed=True)
-        return _Entry(expires_at_s, _INTEGER_HEADER + number + pickle.STOP)
-    return _Entry(expires_at_s, pickle.dumps(value))
+        return _INTEGER_HEADER + value.to_bytes(8, "little", signed=True) + pickle.STOP
+    return pickle.dumps(value)
+
+
+def _as_ttl(ttl_s: float) -> Ttl:
+    return "never" if ttl_s == inf else clamp_ttl(ttl_s)
 
 
 def _does_not_fit(error: DynamoError) -> bool:
     return isinstance(error, ValueTooLarge) or is_disk_full(error)
 
 
-def _set(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> None:
+def _get(mapping: _Entries, now_s: float, key: str) -> _Entry | None:
+    entry = mapping.get(key)
+    return entry if entry and entry.is_live(now_s) else None
+
+
+def _get_many(mapping: _Entries, now_s: float, keys: Iterable[str]) -> dict[str, _Entry]:
+    return {key: entry for key, entry in mapping.get_many(keys).items() if entry.is_live(now_s)}
+
+
+def _set(mapping: _Entries, now_s: float, key: str, pickled: bytes, ttl_s: float) -> None:
     try:
-        mapping.set(key, entry, ttl)
+        mapping.set(key, _Entry(now_s + ttl_s, pickled), _as_ttl(ttl_s))
     except DynamoError as error:
         if _does_not_fit(error):
             mapping.delete(key)
         raise
 
 
-def _set_many(mapping: TableMapping[_Entry], entries: dict[str, _Entry], ttl: Ttl) -> set[str]:
+def _set_many(mapping: _Entries, now_s: float, pickles: dict[str, bytes], ttl_s: float) -> set[str]:
     """Return the keys whose values did not fit. They are found by writing one at a time."""
+    entries = {key: _Entry(now_s + ttl_s, pickled) for key, pickled in pickles.items()}
     try:
-        mapping.set_many(entries, ttl)
+        mapping.set_many(entries, _as_ttl(ttl_s))
     except DynamoError as error:
         if not _does_not_fit(error):
             raise
@@ -248,40 +260,53 @@ def _set_many(mapping: TableMapping[_Entry], entries: dict[str, _Entry], ttl: Tt
     if len(entries) == 1:
         mapping.delete_many(entries)
         return set(entries)
-    return {key for key, entry in entries.items() if _set_many(mapping, {key: entry}, ttl)}
+    return {key for key in pickles if _set_many(mapping, now_s, {key: pickles[key]}, ttl_s)}
 
 
-def _add(mapping: TableMapping[_Entry], key: str, entry: _Entry, ttl: Ttl) -> _Entry | None:
+def _add(mapping: _Entries, now_s: float, key: str, pickled: bytes, ttl_s: float) -> _Entry | None:
     """Unlike `TableMapping.add`, this replaces an expired entry that the store still has."""
+    entry = _Entry(now_s + ttl_s, pickled)
     # Rate limiters call `add` before each `incr`. As updates, those reads would queue for turns.
     stored = mapping.get(key)
-    if stored is None and mapping.add(key, entry, ttl):
+    if stored is None and mapping.add(key, entry, _as_ttl(ttl_s)):
         return entry
-    if stored is not None and stored.is_live:
+    if stored is not None and stored.is_live(now_s):
         return None
-    return _change(mapping, key, lambda old: None if old else entry, ttl)
+    return _change(mapping, now_s, key, lambda old: None if old else entry, _as_ttl(ttl_s))
 
 
-def _touch(mapping: TableMapping[_Entry], key: str, expires_at_s: float, ttl: Ttl) -> bool:
+def _touch(mapping: _Entries, now_s: float, key: str, ttl_s: float) -> bool:
     """The nodes replace the expiry of a live entry: positive floats sort like their bytes."""
-    expire = Expire(*map(_encode_header, (expires_at_s, time.time(), inf)))
+    expires_at_s = now_s + ttl_s
+    ttl = _as_ttl(ttl_s)
+    expire = Expire(*map(_encode_header, (expires_at_s, now_s, inf)))
     if (found := mapping._expire(key, ttl, expire)) is not None:
         return found
     # The entry has expired, or an earlier release wrote it in another form.
-    return bool(_change(mapping, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl))
+    return bool(
+        _change(mapping, now_s, key, lambda old: old and _Entry(expires_at_s, old.pickled), ttl)
+    )
 
 
 def _encode_header(expires_at_s: float) -> bytes:
     return _CODEC.encode(_Entry(expires_at_s, b""))[:_INTEGER_OFFSET]
 
 
-def _delete(mapping: TableMapping[_Entry], key: str) -> bool:
+def _delete(mapping: _Entries, now_s: float, key: str) -> bool:
     payload = mapping._remove(key)
-    return payload is not None and decode_value(_CODEC, payload).is_live
+    return payload is not None and decode_value(_CODEC, payload).is_live(now_s)
+
+
+def _delete_many(mapping: _Entries, now_s: float, keys: Iterable[str]) -> None:
+    mapping.delete_many(keys)
+
+
+def _clear(mapping: _Entries, now_s: float) -> None:
+    mapping.clear()
 
 
 def _incr(
-    mapping: TableMapping[_Entry], key: str, delta: Any, restarts: int = INCR_RESTARTS
+    mapping: _Entries, now_s: float, key: str, delta: Any, restarts: int = INCR_RESTARTS
 ) -> Any:
     """Return the sum. Raises NotFound."""
     applied = mapping._run_if_exists(
@@ -289,17 +314,17 @@ def _incr(
     )
     if applied is None:
         try:
-            return _incr_by_update(mapping, key, delta, may_restart=restarts > 0)
+            return _incr_by_update(mapping, now_s, key, delta, may_restart=restarts > 0)
         except _Converted:
-            return _incr(mapping, key, delta, restarts - 1)
+            return _incr(mapping, now_s, key, delta, restarts - 1)
     number, payload = applied
-    if payload is not None and not _CODEC.decode(payload).is_live:
+    if payload is not None and not _CODEC.decode(payload).is_live(now_s):
         raise NotFound(key)
     return number
 
 
 def _incr_by_update(
-    mapping: TableMapping[_Entry], key: str, delta: Any, *, may_restart: bool
+    mapping: _Entries, now_s: float, key: str, delta: Any, *, may_restart: bool
 ) -> Any:
     """Handle other numbers than 64-bit integers, and entries that earlier releases wrote."""
     attempts = count()
@@ -307,16 +332,17 @@ def _incr_by_update(
     def add(old: _Entry | None) -> _Entry | None:
         if next(attempts) and may_restart and old and old.pickled.startswith(_INTEGER_HEADER):
             raise _Converted
-        return old and _build_entry(old.expires_at_s or inf, pickle.loads(old.pickled) + delta)
+        return old and _Entry(old.expires_at_s or inf, _pickle(pickle.loads(old.pickled) + delta))
 
-    entry = _change(mapping, key, add, "keep")
+    entry = _change(mapping, now_s, key, add, "keep")
     if entry is None:
         raise NotFound(key)
     return pickle.loads(entry.pickled)
 
 
 def _change(
-    mapping: TableMapping[_Entry],
+    mapping: _Entries,
+    now_s: float,
     key: str,
     change: Callable[[_Entry | None], _Entry | None],
     ttl: Ttl,
@@ -326,7 +352,7 @@ def _change(
 
     def apply(old: _Entry | None) -> Any:
         nonlocal new
-        new = change(old if old and old.is_live else None)
+        new = change(old if old and old.is_live(now_s) else None)
         return new or KEEP
 
     mapping._modify(key, apply, ttl, CONTENTION_TIMEOUT_S * 1000)

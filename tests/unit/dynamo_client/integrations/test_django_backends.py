@@ -125,10 +125,21 @@ def test_incr_keeps_the_expiry_and_touch_changes_it(monkeypatch):
     assert cache.touch("shortened", 0)
     assert not cache.touch("instant")
     assert cache.get("shortened") is None
-    later = SimpleNamespace(time=lambda: time.time() + 101, monotonic=time.monotonic)
-    monkeypatch.setattr("dynamo_client.django.cache.time", later)
+    monkeypatch.setattr("dynamo_client.sync.Client.time_ms", lambda _: (time.time() + 101) * 1000)
     assert cache.get_many(["counted", "extended"]) == {"extended": 1}
     assert cache.add("counted", 0)
+
+
+def test_a_worker_with_a_wrong_clock_agrees_with_the_others(monkeypatch):
+    assert cache.add("lock", "first", 100)
+    with monkeypatch.context() as patch:
+        wrong = SimpleNamespace(time=lambda: time.time() + 3600)
+        patch.setattr("dynamo_client.django.cache.time", wrong)
+        patch.setattr("django.core.cache.backends.base.time", wrong)
+        assert not cache.add("lock", "second", 100)
+        assert cache.get("lock") == "first"
+        cache.set("instant", 1, 0)
+    assert cache.get("instant") is None
 
 
 def test_add_and_incr_are_atomic_across_threads(monkeypatch):
