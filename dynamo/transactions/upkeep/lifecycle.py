@@ -5,6 +5,7 @@
 The catalog records the intention first, so that any client can finish the store's part.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -19,7 +20,7 @@ from dynamo.operations.change_timeout import choose_step_ms
 from dynamo.operations.overload import is_disk_full
 from dynamo.transactions.engine.background import TIMEOUT_MS, logger, run_all
 from dynamo.transactions.engine.backpressure import PAUSE_KEY
-from dynamo.transactions.engine.catalog import TableRef, unknown_table
+from dynamo.transactions.engine.catalog import FENCE_MS, TableRef, unknown_table
 from dynamo.transactions.engine.change_log import FORWARDED, SHARDS, build_shard_key
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TableExists, TableNotReady
@@ -158,12 +159,12 @@ class TableLifecycle:
         if check_unused is not None:
             await check_unused(found.describe(name))
         is_slow = await self._needs_long_sweep(name, found)
-        if not is_slow:
+        if not is_slow:  # other clients no longer resolve the intents of a `deleting` table
             await self._publish_changes(name, found)
         definition = await self._catalog.change(name, begin, self._deadline_ms())
         assert definition is not None, "the edit returns an entry"
         if not is_slow:
-            await self._remove_tables(name, definition)
+            await self.finish(name, definition)
         return definition.describe(name)
 
     async def finish(self, name: str, definition: Definition) -> None:
@@ -295,6 +296,8 @@ class TableLifecycle:
         if not (has_items and definition.describe(name).logs):
             return
         is_deleting = definition.state == "deleting"
+        if is_deleting and definition.log:
+            await asyncio.sleep(FENCE_MS / 1000)  # writers succeed until their leases end
         engine = Engine(self._store, opens_deleting=True) if is_deleting else self._engine
         try:
             with suppress(UnknownTable):

@@ -341,6 +341,28 @@ async def test_maintainer_expires_items_and_logs() -> None:
 
 
 @virtually
+async def test_the_log_of_a_dropped_table_has_every_acknowledged_write() -> None:
+    cluster = MemoryCluster()
+    writer, admin = cluster.connect(), cluster.connect()
+    info = await admin.create_table("t", change_log=True)
+    acknowledged = []
+
+    async def write() -> None:
+        with pytest.raises(UnknownTable):  # noqa: PT012
+            for number in range(10_000):
+                await writer.table("t").put("k", number)
+                acknowledged.append(number)
+                await passing(0.001)
+
+    writing = asyncio.ensure_future(write())
+    await passing(0.1)
+    await admin.drop_table("t")
+    await writing
+    assert acknowledged
+    assert {*acknowledged} <= {each.new for each in await read_whole_log(admin, info.logs[0])}
+
+
+@virtually
 async def test_maintainer_finishes_what_a_dead_client_began() -> None:
     cluster = MemoryCluster()
     dying, survivor = cluster.connect(), cluster.connect()
