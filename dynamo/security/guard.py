@@ -39,6 +39,7 @@ from dynamo.security.principals import Credentials, Directory, Principal
 from dynamo.security.rate_limits import Bucket, charge, update_buckets
 from dynamo.security.replication import PolicyService
 from dynamo.security.shortcuts import Shortcut, all_take_shortcuts, find_shortcuts
+from dynamo.security.token_scopes import HANDOVER_MS, update_sharing_end_ms
 
 REVIEWED: Final = frozenset(
     {AdminResponse, PolicyResponse, RequestExpired, StatusResponse, WatchResponse}
@@ -81,6 +82,9 @@ class Guard:
         self._policies, self._audit, self._metrics, self._now = policies, audit, metrics, now
         self._mode = config.security.authorization
         self.is_enforcing = self._mode == "required"
+        self._sharing_end_ms = update_sharing_end_ms(
+            policies.store, now().wall_ms, is_enforcing=self.is_enforcing
+        )
         self._user_buckets: dict[str, Bucket] = {}
         self._table_buckets: dict[str, Bucket] = {}
         self.charge: Callable[[Sequence[tuple[Bucket, int]], float], Failure | None] = charge
@@ -198,8 +202,13 @@ class Guard:
         )
 
     def has_shared_tokens(self, user: str) -> bool:
-        """Return whether a user lost `tx-tokens` so recently that a token may still be there."""
-        return self._now().wall_ms < self._directory.shared_tokens_until_ms.get(user, 0)
+        """Return whether a user left the shared namespace so recently that a token may be there."""
+        until_ms = self._directory.shared_tokens_until_ms.get(user, 0)
+        return self._now().wall_ms < max(until_ms, self._sharing_end_ms + HANDOVER_MS)
+
+    def do_all_share_tokens(self) -> bool:
+        """Return whether authorization is not required, or has just become so."""
+        return self._now().wall_ms < self._sharing_end_ms
 
     def list_readers(self, table: str) -> bytes:
         """Encode who may read the whole of a transactional table now."""

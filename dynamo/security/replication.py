@@ -88,7 +88,7 @@ class PolicyService(Component):
         self, peers: Peers, actor: str, store: RecordStore, config: SecurityConfig
     ) -> None:
         """`actor` must be unique to this run of the node."""
-        self._peers, self._actor, self._store, self._config = peers, actor, store, config
+        self._peers, self._actor, self.store, self._config = peers, actor, store, config
         self.on_change: Callable[[], None]
         self.was_corrupt = False
         try:
@@ -275,7 +275,7 @@ class PolicyService(Component):
 
     def _adopt(self, policy: Policy) -> None:
         self.policy = policy
-        self._store.put_meta(POLICY, policy.encoded, OnDurable(partial(self._on_durable, policy)))
+        self.store.put_meta(POLICY, policy.encoded, OnDurable(partial(self._on_durable, policy)))
         self.on_change()
 
     def _on_durable(self, policy: Policy, now_ms: float) -> list[Effect]:

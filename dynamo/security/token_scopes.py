@@ -1,7 +1,8 @@
 """Which namespace a user's transaction tokens are in, and the change between them.
 
 Users who can write `tx-tokens` may commit with an engine of their own, so they share a namespace.
-Every other user has a private one.
+Every other user has a private one, once authorization is required. Until then a retry may come with
+other credentials, or none, so all callers share.
 
 Invariant: a policy that takes `tx-tokens` from a user also says until when that user's tokens are
 looked up in the shared namespace too.
@@ -10,14 +11,34 @@ See design/transactions.md#token-namespaces.
 """
 
 from hashlib import blake2b
+from math import inf
 from typing import Final
 
 from dynamo.messages.permissions import Access
 from dynamo.model.system_tables import TOKENS
+from dynamo.ports import RecordStore
 from dynamo.security.policy import ALL_TABLES, Grant, Membership, Policy, SharedTokens, User
 
 HANDOVER_MS: Final = 900_000
 """A token's ten minutes, and a margin for open requests and for nodes that learn of it late."""
+META_NAME: Final = "token sharing"
+_OPEN: Final = b"open"
+
+
+def update_sharing_end_ms(store: RecordStore, wall_ms: int, *, is_enforcing: bool) -> float:
+    """Return until when all callers' tokens are stored in the shared namespace. Call it at start.
+
+    After authorization becomes required, that lasts while other nodes may still run without it.
+    """
+    saved = store.get_meta(META_NAME)
+    if not is_enforcing:
+        if saved != _OPEN:
+            store.put_meta(META_NAME, _OPEN)
+        return inf
+    if saved == _OPEN:
+        saved = b"%d" % (wall_ms + HANDOVER_MS)
+        store.put_meta(META_NAME, saved)
+    return int(saved or 0)
 
 
 def make_private(token: bytes, user: str) -> bytes:
