@@ -36,7 +36,7 @@ from dynamo.security.authorization import find_targets
 RETRY_MS = 1000
 """The retry delay suggested to clients."""
 _CLUSTER = Restore("", "", 0)
-"""Stands for the restore by a client of an earlier release, which has no epochs."""
+"""Stands for a half-loaded restore that an earlier release ran without epochs."""
 
 
 class RestoreFence(Component):
@@ -49,7 +49,7 @@ class RestoreFence(Component):
         is_loading: Callable[[], bool],
         previous: RestoreFence | None,
     ) -> None:
-        """`is_loading` returns whether a client of an earlier release is restoring this node."""
+        """`is_loading` returns whether the store holds a half-loaded restore without epochs."""
         self._restores, self._rewinds, self._tables = restores, rewinds, tables
         self._epoch, self._is_loading = epoch, is_loading
         self._tokens: dict[Source, str] = previous._tokens if previous else {}

@@ -184,7 +184,7 @@ class FloorWait:
         )
 
 
-def _list_nodes(topology: Topology) -> set[str]:
+def _list_nodes(topology: Topology) -> set[NodeId]:
     """Return the members without the further workers, which start after their node's first."""
     return {member for member in topology.members if not index_of(member)}
 
