@@ -30,7 +30,3 @@ The node and the client use the other packages around that core.
     transactions     transactional tables, their indexes and DynamoDB's items
     testing          the simulator, which runs the core in virtual time
 """
-
-from dynamo.aliases import install_aliases
-
-install_aliases()

@@ -4,7 +4,6 @@ clusters for tests."""
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-import dynamo  # noqa: F401 (installs the aliases of moved modules)
 from dynamo.toolkit.process.extras import format_install_line
 from dynamo.toolkit.process.platforms import require_posix
 

@@ -28,7 +28,6 @@ PACKAGES = (
 
 LAYERS: dict[int, tuple[str, ...]] = {
     0: (
-        "aliases",
         "config",
         "errors",
         "limits",
@@ -265,7 +264,7 @@ def check_bench_layers(source: SourceFile) -> Iterator[str]:
 
 def check_io_free_core(source: SourceFile) -> Iterator[str]:
     """The core uses no clocks, randomness, files, sockets, threads or logging."""
-    if not _is_core(source) or source.module == "dynamo.aliases":
+    if not _is_core(source):
         return
     for line, imported in source.imports():
         top = imported.partition(".")[0]
