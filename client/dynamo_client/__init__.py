@@ -50,7 +50,6 @@ from dynamo.transactions.errors import (
 )
 from dynamo.wire.tls import Tls
 from dynamo_client._requests.batch.operations import Write
-from dynamo_client._runtime.lazy_exports import export_lazily
 from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database, connect
@@ -69,72 +68,38 @@ from dynamo_client.errors import (
 from dynamo_client.item import Entry, Item
 from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
 from dynamo_client.table import Table
-
-if TYPE_CHECKING:
-    from dynamo.model.update_results import DELETE, KEEP
-    from dynamo.transactions.schema import (
-        Composite,
-        Field,
-        Index,
-        LogInfo,
-        TableInfo,
-        TableRegions,
-        TableSpec,
-        encode_number,
-    )
-    from dynamo.transactions.values import LogPage, LogRecord, Record, Written
-    from dynamo_client.batch_writer import BatchWriter, WritesFailed
-    from dynamo_client.commerce.cart_views import Cart
-    from dynamo_client.commerce.carts import Carts
-    from dynamo_client.commerce.catalog import Catalog, Page
-    from dynamo_client.commerce.logins import Login, Logins
-    from dynamo_client.lazy.client import Client
-    from dynamo_client.locks import LeaseLost, Lock, LockHeld
-    from dynamo_client.mapping import TableMapping
-    from dynamo_client.security import Security
-    from dynamo_client.session import Session
-    from dynamo_client.streams.changes import Change, Changes
-    from dynamo_client.streams.entries import Entries
-    from dynamo_client.streams.group import Group
-    from dynamo_client.streams.strong_changes import StrongChange
-    from dynamo_client.streams.strong_entries import StrongEntry
-    from dynamo_client.transactions.changes import TransactionalChange
-    from dynamo_client.transactions.manager import Transactions
-    from dynamo_client.transactions.optimistic import Action, Transaction
-    from dynamo_client.transactions.table import Records, TransactionalTable
-    from dynamo_client.typed_values import LossyValue, typed
-
-export_lazily(
-    __name__,
-    {
-        "dynamo_client.commerce.cart_views": "Cart",
-        "dynamo_client.commerce.carts": "Carts",
-        "dynamo_client.commerce.catalog": "Catalog Page",
-        "dynamo_client.commerce.logins": "Login Logins",
-        "dynamo.transactions.schema": (
-            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
-            "encode_number"
-        ),
-        "dynamo.model.update_results": "DELETE KEEP",
-        "dynamo.transactions.values": "LogPage LogRecord Record Written",
-        "dynamo_client.batch_writer": "BatchWriter WritesFailed",
-        "dynamo_client.lazy.client": "Client",
-        "dynamo_client.locks": "LeaseLost Lock LockHeld",
-        "dynamo_client.mapping": "TableMapping",
-        "dynamo_client.security": "Security",
-        "dynamo_client.session": "Session",
-        "dynamo_client.streams.changes": "Change Changes",
-        "dynamo_client.streams.entries": "Entries",
-        "dynamo_client.streams.group": "Group",
-        "dynamo_client.streams.strong_changes": "StrongChange",
-        "dynamo_client.streams.strong_entries": "StrongEntry",
-        "dynamo_client.transactions.changes": "TransactionalChange",
-        "dynamo_client.transactions.manager": "Transactions",
-        "dynamo_client.transactions.optimistic": "Action Transaction",
-        "dynamo_client.transactions.table": "Records TransactionalTable",
-        "dynamo_client.typed_values": "LossyValue typed",
-    },
+lazy from dynamo.model.update_results import DELETE, KEEP
+lazy from dynamo.transactions.schema import (
+    Composite,
+    Field,
+    Index,
+    LogInfo,
+    TableInfo,
+    TableRegions,
+    TableSpec,
+    encode_number,
 )
+lazy from dynamo.transactions.values import LogPage, LogRecord, Record, Written
+lazy from dynamo_client.batch_writer import BatchWriter, WritesFailed
+lazy from dynamo_client.commerce.cart_views import Cart
+lazy from dynamo_client.commerce.carts import Carts
+lazy from dynamo_client.commerce.catalog import Catalog, Page
+lazy from dynamo_client.commerce.logins import Login, Logins
+lazy from dynamo_client.lazy.client import Client
+lazy from dynamo_client.locks import LeaseLost, Lock, LockHeld
+lazy from dynamo_client.mapping import TableMapping
+lazy from dynamo_client.security import Security
+lazy from dynamo_client.session import Session
+lazy from dynamo_client.streams.changes import Change, Changes
+lazy from dynamo_client.streams.entries import Entries
+lazy from dynamo_client.streams.group import Group
+lazy from dynamo_client.streams.strong_changes import StrongChange
+lazy from dynamo_client.streams.strong_entries import StrongEntry
+lazy from dynamo_client.transactions.changes import TransactionalChange
+lazy from dynamo_client.transactions.manager import Transactions
+lazy from dynamo_client.transactions.optimistic import Action, Transaction
+lazy from dynamo_client.transactions.table import Records, TransactionalTable
+lazy from dynamo_client.typed_values import LossyValue, typed
 
 __all__ = [
     "DELETE",

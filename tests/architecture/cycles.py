@@ -26,7 +26,7 @@ ANNOTATION_IMPORTS = {
     ("dynamo_client.sync.lazy_types", "dynamo_client.sync.transactions"),
     ("dynamo_shop.gateway.route", "dynamo_shop.gateway.visit"),
 }
-"""The (importer, imported) pairs that may close a cycle, under `if TYPE_CHECKING` only."""
+"""The (importer, imported) pairs that may close a cycle, lazily or under `if TYPE_CHECKING`."""
 
 
 def build_import_graph(
@@ -36,7 +36,7 @@ def build_import_graph(
     modules = {source.module: source for source in sources if not source.is_test}
     graph: dict[str, set[str]] = {name: set() for name in modules}
     for name, source in modules.items():
-        skipped = set() if with_annotations else _find_type_checking_nodes(source)
+        skipped = set() if with_annotations else _find_deferred_nodes(source)
         for node in source.find(ast.Import, ast.ImportFrom):
             if isinstance(node, ast.Import) and node not in skipped:
                 graph[name].update(alias.name for alias in node.names)
@@ -65,8 +65,10 @@ def find_cycle(
     return []
 
 
-def _find_type_checking_nodes(source: SourceFile) -> set[ast.AST]:
-    return {
+def _find_deferred_nodes(source: SourceFile) -> set[ast.AST]:
+    """Return the imports that do not run with their module, which includes the lazy ones."""
+    lazy = {node for node in source.find(ast.Import, ast.ImportFrom) if node.is_lazy}
+    return lazy | {
         statement
         for node in source.find(ast.If)
         if isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"

@@ -67,7 +67,6 @@ from dynamo_client._requests.callbacks import require_blocking
 from dynamo_client._requests.handles import Reads
 from dynamo_client._requests.ttl import Duration
 from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
-from dynamo_client._runtime.lazy_exports import export_lazily
 from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
@@ -88,70 +87,37 @@ from dynamo_client.strong import Conflict, StrongItem, StrongWrite
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.strong import StrongTable
 from dynamo_client.sync.table import Session, Table
-
-if TYPE_CHECKING:
-    from dynamo.model.update_results import DELETE, KEEP
-    from dynamo.transactions.schema import (
-        Composite,
-        Field,
-        Index,
-        LogInfo,
-        TableInfo,
-        TableRegions,
-        TableSpec,
-        encode_number,
-    )
-    from dynamo.transactions.values import LogPage, LogRecord, Record, Written
-    from dynamo_client.batch_writer import WritesFailed
-    from dynamo_client.commerce.cart_views import Cart
-    from dynamo_client.commerce.catalog import Page
-    from dynamo_client.commerce.logins import Login
-    from dynamo_client.locks import LeaseLost, LockHeld
-    from dynamo_client.streams.changes import Change
-    from dynamo_client.streams.strong_changes import StrongChange
-    from dynamo_client.streams.strong_entries import StrongEntry
-    from dynamo_client.sync.batch_writer import BatchWriter
-    from dynamo_client.sync.commerce import Carts, Catalog, Logins
-    from dynamo_client.sync.group import Group
-    from dynamo_client.sync.iterators import Changes, Entries
-    from dynamo_client.sync.locks import Lock
-    from dynamo_client.sync.mapping import TableMapping
-    from dynamo_client.sync.security import Security
-    from dynamo_client.sync.transactional import Records, TransactionalTable
-    from dynamo_client.sync.transactions import Action, Transaction, Transactions
-    from dynamo_client.transactions.changes import TransactionalChange
-    from dynamo_client.typed_values import LossyValue, typed
-
-export_lazily(
-    __name__,
-    {
-        "dynamo_client.commerce.cart_views": "Cart",
-        "dynamo_client.commerce.catalog": "Page",
-        "dynamo_client.commerce.logins": "Login",
-        "dynamo_client.sync.commerce": "Carts Catalog Logins",
-        "dynamo.transactions.schema": (
-            "Composite Field Index LogInfo TableInfo TableRegions TableSpec encode_number "
-            "encode_number"
-        ),
-        "dynamo.model.update_results": "DELETE KEEP",
-        "dynamo.transactions.values": "LogPage LogRecord Record Written",
-        "dynamo_client.batch_writer": "WritesFailed",
-        "dynamo_client.locks": "LeaseLost LockHeld",
-        "dynamo_client.streams.changes": "Change",
-        "dynamo_client.streams.strong_changes": "StrongChange",
-        "dynamo_client.streams.strong_entries": "StrongEntry",
-        "dynamo_client.sync.batch_writer": "BatchWriter",
-        "dynamo_client.sync.group": "Group",
-        "dynamo_client.sync.iterators": "Changes Entries",
-        "dynamo_client.sync.locks": "Lock",
-        "dynamo_client.sync.mapping": "TableMapping",
-        "dynamo_client.sync.security": "Security",
-        "dynamo_client.sync.transactional": "Records TransactionalTable",
-        "dynamo_client.sync.transactions": "Action Transaction Transactions",
-        "dynamo_client.transactions.changes": "TransactionalChange",
-        "dynamo_client.typed_values": "LossyValue typed",
-    },
+lazy from dynamo.model.update_results import DELETE, KEEP
+lazy from dynamo.transactions.schema import (
+    Composite,
+    Field,
+    Index,
+    LogInfo,
+    TableInfo,
+    TableRegions,
+    TableSpec,
+    encode_number,
 )
+lazy from dynamo.transactions.values import LogPage, LogRecord, Record, Written
+lazy from dynamo_client.batch_writer import WritesFailed
+lazy from dynamo_client.commerce.cart_views import Cart
+lazy from dynamo_client.commerce.catalog import Page
+lazy from dynamo_client.commerce.logins import Login
+lazy from dynamo_client.locks import LeaseLost, LockHeld
+lazy from dynamo_client.streams.changes import Change
+lazy from dynamo_client.streams.strong_changes import StrongChange
+lazy from dynamo_client.streams.strong_entries import StrongEntry
+lazy from dynamo_client.sync.batch_writer import BatchWriter
+lazy from dynamo_client.sync.commerce import Carts, Catalog, Logins
+lazy from dynamo_client.sync.group import Group
+lazy from dynamo_client.sync.iterators import Changes, Entries
+lazy from dynamo_client.sync.locks import Lock
+lazy from dynamo_client.sync.mapping import TableMapping
+lazy from dynamo_client.sync.security import Security
+lazy from dynamo_client.sync.transactional import Records, TransactionalTable
+lazy from dynamo_client.sync.transactions import Action, Transaction, Transactions
+lazy from dynamo_client.transactions.changes import TransactionalChange
+lazy from dynamo_client.typed_values import LossyValue, typed
 
 __all__ = [
     "DELETE",
