@@ -271,7 +271,7 @@ class Database(OpensCommerce):
                 open_cache=self._open_cache,
                 contention=self._operations.contention,
             )
-            self._stack.push_async_callback(self._transactions._close)
+            self._stack.push_async_callback(self._transactions._engines.close)
         return self._transactions
 
     async def transact(
@@ -1172,7 +1172,7 @@ class Database(OpensCommerce):
         for part in router.calls, router.links, router.slow_nodes, self._operations._in_flight:
             part.reset()
         if self._transactions is not None:
-            self._transactions._replace_engine()
+            self._transactions._engines.replace_local()
 
     def _require_router(self) -> Router:
         if self._router is None:

@@ -11,10 +11,8 @@ from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_in
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.model.transactional_regions import Regions
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
-from dynamo.toolkit.process.grace import grace_period
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
-from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TableExists, TransactionConflict, UnknownIndex
 from dynamo.transactions.schema import (
     BackfillProgress,
@@ -50,9 +48,10 @@ from dynamo_client.transactions.direct_grants import (
     Conversion,
     plan_conversion,
 )
+from dynamo_client.transactions.engines import Engines
 from dynamo_client.transactions.fingerprints import compute_fingerprint
 from dynamo_client.transactions.optimistic import Action, AnyTable, Transaction, require_table
-from dynamo_client.transactions.remote import TABLE_CHANGE_MS, RemoteTables, Transport
+from dynamo_client.transactions.remote import TABLE_CHANGE_MS, Transport
 from dynamo_client.transactions.table import TransactionalTable
 from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
 
@@ -60,8 +59,6 @@ T = TypeVar("T")
 
 TIMEOUT_MS = 5000.0
 """The least default timeout: a write may have to wait until a dead client's intent is overdue."""
-CLOSE_TIMEOUT_MS = 2000.0
-"""How long closing waits for background work."""
 MOVE_POLL_S = 0.25
 
 ItemName = tuple[AnyTable, Key] | tuple[AnyTable, Key, Key]
@@ -81,53 +78,16 @@ class Transactions:
         contention: ContentionHistory | None = None,
     ) -> None:
         self.timeout_ms = max(timeout_ms, TIMEOUT_MS)
-        self._latest_engine, self._security = Engine(store), security
-        self._transport, self._open_cache = transport, open_cache
-        self._remote = None if transport is None else RemoteTables(transport, store)
-        self._uses_nodes, self._contention = False, contention
-        self._local = EngineTables(self._latest_engine, renew=self._renew_local)
-
-    async def _choose_tables(self) -> EngineTables | RemoteTables:
-        """Return the nodes' service for a restricted user, and otherwise this client's engine."""
-        if (
-            self._transport
-            and self._remote
-            and (self._uses_nodes or await self._transport.is_needed())
-        ):
-            return self._remote
-        return self._local if self._engine is self._local.engine else self._renew_local()
-
-    def _find_local(self) -> EngineTables | None:
-        """Return this client's engine if that is the choice for certain. It saves an await."""
-        if self._uses_nodes or (self._transport and self._transport.may_be_needed):
-            return None
-        return self._local if self._engine is self._local.engine else None
+        self._engines = Engines(store, transport)
+        self._security = security
+        self._open_cache = open_cache
+        self._contention = contention
 
     def _recall_table(self, name: str) -> TableInfo | None:
         """Return an entry of up to 1 s ago, if this client has one."""
-        local = self._find_local()
+        local = self._engines.find_local()
         table = local and local.engine.catalog.recall(name)
         return table.info if table else None
-
-    def _renew_local(self) -> EngineTables:
-        self._local = EngineTables(self._engine, renew=self._renew_local)
-        return self._local
-
-    @property
-    def _engine(self) -> Engine:
-        """The engine. A restore voids all that it remembers, so a new one takes over.
-
-        That starts a task. Code that a blocking caller's thread runs must use `_latest_engine`.
-        """
-        old = self._latest_engine
-        if old.store.is_superseded():
-            self._latest_engine = Engine(old.store.renew())
-            self._latest_engine.background.start(old.background.cancel())
-        return self._latest_engine
-
-    @property
-    def _lifecycle(self) -> TableLifecycle:
-        return TableLifecycle(self._engine)
 
     def table(
         self,
@@ -189,8 +149,9 @@ class Transactions:
         placed = () if regions is None else normalize_regions(regions)
         if as_flag("exist_ok", exist_ok) and (info := await self._find_same(name, spec, placed)):
             return info
+        tables = await self._engines.choose()
         try:
-            return await (await self._choose_tables()).create(name, spec, placed)
+            return await tables.create(name, spec, placed)
         except TableExists:  # perhaps another process was first
             if exist_ok and (info := await self._find_same(name, spec, placed)):
                 return info
@@ -211,7 +172,8 @@ class Transactions:
         Raises InvalidRequest if the cluster cannot hold the table there.
         """
         check_name(name)
-        await (await self._choose_tables()).move(name, normalize_regions(regions))
+        tables = await self._engines.choose()
+        await tables.move(name, normalize_regions(regions))
         while (found := await self.describe_regions(name)).is_moving and wait:
             await asyncio.sleep(MOVE_POLL_S)
         return found
@@ -222,7 +184,8 @@ class Transactions:
         `name`: the table's name.
         """
         check_name(name)
-        return await (await self._choose_tables()).describe_regions(name, self._start())
+        tables = await self._engines.choose()
+        return await tables.describe_regions(name, self._start())
 
     async def describe_table(self, name: str, *, cached: bool = False) -> TableInfo:
         """Return a table's entry; with `cached`, one up to 1 s old. Raises UnknownTable.
@@ -232,14 +195,16 @@ class Transactions:
         """
         if cached and isinstance(name, str) and (info := self._recall_table(name)):
             return info
-        return await (await self._choose_tables()).describe(name, cached, self._start())
+        tables = await self._engines.choose()
+        return await tables.describe(name, cached, self._start())
 
     async def list_tables(self) -> list[str]:
         """Return the names of the transactional tables on which the user has a grant, sorted.
 
         During a restore of the cluster, it lists the tables that will exist afterwards.
         """
-        return await (await self._choose_tables()).list_names(self._start())
+        tables = await self._engines.choose()
+        return await tables.list_names(self._start())
 
     async def alter_table(
         self,
@@ -259,7 +224,7 @@ class Transactions:
         `change`: gets the current `TableSpec`, and returns the new one.
         `wait`: False to return without waiting for the backfill.
         """
-        tables = await self._choose_tables()
+        tables = await self._engines.choose()
         try:
             info = await self._run_deferred(partial(tables.alter, name, Deferred(change)))
         finally:
@@ -277,7 +242,8 @@ class Transactions:
 
         `name`: the table's name.
         """
-        return await (await self._choose_tables()).measure_backfill(name, self._start())
+        tables = await self._engines.choose()
+        return await tables.measure_backfill(name, self._start())
 
     async def create_index(self, table: str, index: Index, *, wait: bool = True) -> TableInfo:
         """Add an index while the table is in use, as `alter_table` does.
@@ -303,7 +269,8 @@ class Transactions:
                 raise UnknownIndex(f"{table} has no index {index!r}; see describe_table")
             return spec._replace(indexes=kept)
 
-        return await (await self._choose_tables()).alter(table, remove)
+        tables = await self._engines.choose()
+        return await tables.alter(table, remove)
 
     async def drop_table(
         self,
@@ -323,7 +290,7 @@ class Transactions:
         """
         if not isinstance(readers, bytes):
             raise InvalidRequest(f"readers must be bytes, not {type(readers).__name__}")
-        tables = await self._choose_tables()
+        tables = await self._engines.choose()
         if not readers and isinstance(tables, EngineTables):
             readers = await self._list_readers(name)
         deferred = None if check is None else Deferred(check)
@@ -363,16 +330,14 @@ class Transactions:
         if token and not fingerprint:
             fingerprint = compute_fingerprint(targets, [each.fn for each in actions])
         updates = [table._defer(each.fn) for table, each in zip(opened, actions, strict=True)]
-        request, tables = CommitRequest(targets, updates), None
+        request = CommitRequest(targets, updates)
         for table in {each.name: each for each in opened if each._conversion.hides_fields}.values():
             await table._require_no_fields(deadline_ms)
         if token:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
             request = CommitRequest(targets, request.updates, *digests)
-            if self._remote is not None and self._remote.has_sent_token:
-                # The user may have become an administrator; only the nodes know its earlier tokens.
-                tables = self._remote
-        write = partial((tables or await self._choose_tables()).write, request, deadline_ms)
+        tables = await self._engines.choose(has_token=bool(token))
+        write = partial(tables.write, request, deadline_ms)
         try:
             results = await self._run_deferred(write, deadline_ms)
         finally:
@@ -398,7 +363,8 @@ class Transactions:
         Raises TransactionCancelled if concurrent writes keep changing the items.
         """
         opened, targets = self._parse_items(list(items))
-        values = await (await self._choose_tables()).read(targets, self._start(timeout_ms))
+        tables = await self._engines.choose()
+        values = await tables.read(targets, self._start(timeout_ms))
         return [table._conversion.load(each) for table, each in zip(opened, values, strict=True)]
 
     async def transact(
@@ -440,7 +406,8 @@ class Transactions:
 
         `table`: a table's name; by default all tables.
         """
-        return await (await self._choose_tables()).list_logs(table, self._start())
+        tables = await self._engines.choose()
+        return await tables.list_logs(table, self._start())
 
     async def read_log(
         self,
@@ -466,7 +433,8 @@ class Transactions:
         if not is_integer(limit) or limit < 1:
             raise InvalidRequest(f"limit must be a positive integer, got {limit!r}")
         deadline_ms = self._start(timeout_ms)
-        return await (await self._choose_tables()).read_log(log, shard, after, limit, deadline_ms)
+        tables = await self._engines.choose()
+        return await tables.read_log(log, shard, after, limit, deadline_ms)
 
     async def log_position(self, log: LogInfo, shard: int) -> int:
         """Return the sequence number of a shard's newest record, or 0.
@@ -474,7 +442,8 @@ class Transactions:
         `log`: a change log, from `TableInfo.log` or `list_logs`.
         `shard`: the shard's number, from 0 to `log.shards` - 1.
         """
-        return await (await self._choose_tables()).find_log_end(log, shard, self._start())
+        tables = await self._engines.choose()
+        return await tables.find_log_end(log, shard, self._start())
 
     async def maintain(self, *, interval_ms: float = 30_000) -> None:
         """Sweep all tables and finish interrupted table changes, until cancelled.
@@ -487,7 +456,7 @@ class Transactions:
         if not isinstance(interval_ms, int | float) or not interval_ms > 0:
             raise InvalidRequest(f"interval_ms must be above 0, not {interval_ms!r}")
         while True:
-            await sweep_all(self._engine)
+            await sweep_all(self._engines.renew_local().engine)
             await asyncio.sleep(interval_ms / 1000)
 
     async def sweep(self, table: str) -> None:
@@ -499,13 +468,12 @@ class Transactions:
         `table`: the table's name.
         """
         check_name(table)
-        await (await self._choose_tables()).sweep(table)
+        tables = await self._engines.choose()
+        await tables.sweep(table)
 
     async def flush(self) -> None:
         """Wait for this client's background work, such as publishing its changes."""
-        await self._engine.background.flush()
-        if self._remote is not None:
-            await self._remote.flush(self._start())
+        await self._engines.flush(self.timeout_ms)
 
     async def grant(self, role: str, table: str, access: AccessLevel) -> None:
         """Let a role read, write or administer a table, but no plain table of the same name.
@@ -522,15 +490,16 @@ class Transactions:
         assert self._security is not None, "a connection has a security interface"
         store = self._renew_store()
         name = qualify(table, [table] if await store.find_table(table, refresh=True) else [])
+        lifecycle = TableLifecycle(self._engines.renew_local().engine)
         held = (await self._security.describe())["roles"].get(role)
         if (
             held is not None
             and access in get_args(AccessLevel)
             and not _covers_log(held, table, name)
         ):
-            await self._lifecycle.erase_former_logs(table)
+            await lifecycle.erase_former_logs(table)
         await self._security.grant(role, access, name)
-        await self._lifecycle.create_shared()
+        await lifecycle.create_shared()
 
     async def convert_grants(self, *, dry_run: bool = False) -> list[Conversion]:
         """Replace all grants on `tx` tables with grants on the transactional tables' own names.
@@ -562,7 +531,7 @@ class Transactions:
 
         The nodes always do so for a user who lacks the `admin` grant on all tables (`*`).
         """
-        self._uses_nodes = True
+        self._engines.uses_nodes = True
 
     async def _find_same(self, name: str, spec: TableSpec, regions: Regions) -> TableInfo | None:
         """Return the table if it is ready for use. Raises SettingsDiffer."""
@@ -597,7 +566,7 @@ class Transactions:
 
     async def _list_readers(self, table: str) -> bytes:
         """Return who may read the table's log after a drop, as the service does."""
-        if not (self._security and self._transport and self._transport.is_authenticated):
+        if not (self._security and self._engines.is_authenticated):
             return b""
         check_name(table)
         names = list_names(table, [table] if await self._renew_store().find_table(table) else [])
@@ -607,36 +576,21 @@ class Transactions:
 
     def _renew_store(self) -> Store:
         """Return a store for lookups. No rewind before its first lookup supersedes it."""
-        return self._latest_engine.store.renew()
-
-    def _replace_engine(self) -> None:
-        """Give later requests new queues and locks. The old engine finishes its background work."""
-        old = self._engine
-        self._latest_engine = Engine(old.store.renew())
-        self._latest_engine.background.start(self._close(old))
-
-    async def _close(self, engine: Engine | None = None) -> None:
-        try:
-            async with grace_period(CLOSE_TIMEOUT_MS / 1000):
-                await (engine or self._latest_engine).background.flush()
-        finally:
-            await (engine or self._latest_engine).background.cancel()
+        return self._engines.store.renew()
 
     def _start(self, timeout_ms: float | None = None) -> float:
         """Return the deadline of a request that starts now. Raises InvalidRequest."""
         duration_ms = self.timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
-        return self._latest_engine.store.now_ms() + duration_ms
+        return self._engines.store.now_ms() + duration_ms
 
     def _run_deferred(
         self, request: Callable[[], Awaitable[T]], deadline_ms: float | None = None
     ) -> Awaitable[T]:
         end_ms = self._start(TABLE_CHANGE_MS) if deadline_ms is None else deadline_ms
-        return run_deferred(request, lambda: self._latest_engine.store.now_ms() >= end_ms)
+        return run_deferred(request, lambda: self._engines.store.now_ms() >= end_ms)
 
     def _begin_attempts(self, timeout_ms: float | None) -> TransactionAttempts:
-        return TransactionAttempts(
-            self._latest_engine.store, self._contention, self._start(timeout_ms)
-        )
+        return TransactionAttempts(self._engines.store, self._contention, self._start(timeout_ms))
 
 
 def _covers_log(grants: Iterable[dict[str, Any]], table: str, name: str) -> bool:

@@ -90,6 +90,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         self.name, self._ref, self._transactions = ref.name, ref, transactions
         self.codec, self._conversion = codec, IDENTITY if codec is MSGPACK else Conversion(codec)
         self._start, self._cached = transactions._start, cached
+        self._engines = transactions._engines
 
     async def get(
         self,
@@ -116,7 +117,7 @@ class TransactionalTable(Generic[V, MaybeV]):
                 await self._cached.get(key, sort_key, timeout_ms, self._load)
             )
         deadline_ms, conversion = self._start(timeout_ms), self._conversion
-        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        tables = self._engines.find_local() or await self._engines.choose()
         stored = await tables.get(target, deadline_ms)
         value: MaybeV = stored if conversion.is_identity else conversion.load(stored)
         return value
@@ -157,13 +158,13 @@ class TransactionalTable(Generic[V, MaybeV]):
         self, pairs: list[tuple[bytes, bytes]], _r: int | None, deadline_ms: float
     ) -> list[Loaded]:
         """Read the cache's misses."""
-        tables = await self._transactions._choose_tables()
+        tables = await self._engines.choose()
         if len(pairs) > 1:
             found = await self._read_all(pairs, False, deadline_ms)
         else:
             found = [await tables.get(Target(self._ref, *pairs[0]), deadline_ms)]
         spec = (await tables.describe(self.name, True, deadline_ms)).spec
-        now_ms = self._transactions._latest_engine.store.wall_ms()
+        now_ms = self._engines.store.wall_ms()
 
         def encode(stored: Any) -> EncodedItem:
             payloads = () if stored is None else (encode_value(MSGPACK, stored),)
@@ -196,7 +197,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         self, pairs: list[tuple[bytes, bytes]], allow_stale: bool, deadline_ms: float
     ) -> list[Any]:
         """Return each item's stored value, None or error."""
-        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        tables = self._engines.find_local() or await self._engines.choose()
         values: dict[int, Any] = {}
         if isinstance(tables, EngineTables):
             with suppress(DynamoError):  # each `get` reports its own
@@ -346,10 +347,10 @@ class TransactionalTable(Generic[V, MaybeV]):
         if unsupported:
             refuse_options(self.name, TRANSACTIONAL, unsupported)
         target, deadline_ms = Target(self._ref, *parse_keys(key, sort_key)), self._start(timeout_ms)
-        tables = await self._transactions._choose_tables()
+        tables = await self._engines.choose()
         stored = await tables.get(target, deadline_ms)
         spec = (await tables.describe(self.name, True, deadline_ms)).spec
-        now_ms = self._transactions._latest_engine.store.wall_ms()
+        now_ms = self._engines.store.wall_ms()
         return report_expiry(stored is not None, find_expiry_ms(spec, stored, now_ms))
 
     async def delete(
@@ -565,13 +566,13 @@ class TransactionalTable(Generic[V, MaybeV]):
         self._start(timeout_ms)  # reports a bad timeout at once
         stored: TransactionalTable = TransactionalTable(self._transactions, self._ref)
         return TransactionalChanges(
-            self._transactions._choose_tables,
+            self._engines.choose,
             self._ref,
             self._conversion,
             cursor=cursor,
             existing=stored.scan(timeout_ms=timeout_ms) if existing else None,
             start=partial(self._start, timeout_ms),
-            wall_ms=self._transactions._latest_engine.store.wall_ms,
+            wall_ms=self._engines.store.wall_ms,
             patience_ms=patience_ms,
         )
 
@@ -645,7 +646,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         conversion = self._conversion
         if conversion.hides_fields and not is_delete:
             await self._require_no_fields(deadline_ms)
-        tables = self._transactions._find_local() or await self._transactions._choose_tables()
+        tables = self._engines.find_local() or await self._engines.choose()
         try:
             if isinstance(fn, _DIRECT_UPDATES):
                 written = await tables.update(target, fn, deadline_ms)
@@ -694,7 +695,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         results: dict[int, Any] = {}
         load = self._conversion.load_written
         with suppress(DynamoError):  # each `_write` reports its own
-            tables = self._transactions._find_local() or await self._transactions._choose_tables()
+            tables = self._engines.find_local() or await self._engines.choose()
             if not isinstance(tables, EngineTables):
                 return results, {}
             for first in range(0, len(changes), BATCH_KEYS_MAX):
@@ -730,7 +731,7 @@ class TransactionalTable(Generic[V, MaybeV]):
 
     async def _require_no_fields(self, deadline_ms: float) -> None:
         """Refuse to write bytes where they would silently escape an index or the expiry."""
-        tables = await self._transactions._choose_tables()
+        tables = await self._engines.choose()
         spec = (await tables.describe(self.name, True, deadline_ms)).spec
         if spec.indexes or spec.expiry:
             raise InvalidRequest(
@@ -751,7 +752,7 @@ class TransactionalTable(Generic[V, MaybeV]):
         last = cursors.parse(after, self._conversion)
 
         async def read_first(size: int, deadline_ms: float) -> RecordPage:
-            tables = await self._transactions._choose_tables()
+            tables = await self._engines.choose()
             return await tables.read_page(self._ref, selection, last, size, deadline_ms)
 
         start = partial(self._start, timeout_ms)

@@ -16,6 +16,7 @@ from processes.cluster_process import until
 from dynamo.config import builtin
 from dynamo.errors import InvalidContext
 from dynamo.toolkit.process.ports import reserve_port
+from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo_client import (
     Conflict,
     CursorTooOld,
@@ -171,7 +172,9 @@ async def test_a_change_log_refuses_old_positions_and_a_maintainer_goes_on(tmp_p
         expected = sorted(key.encode() for key in ("a", *keys))
         assert sorted(record.key for record in await read_whole_log(tx, log)) == expected
         assert sorted([each.key async for each in cases.query_index("state", "open")]) == expected
-        await tx._lifecycle.alter("cases", lambda spec: spec._replace(indexes=(Index("n", "n"),)))
+        await TableLifecycle(tx._engines.renew_local().engine).alter(
+            "cases", lambda spec: spec._replace(indexes=(Index("n", "n"),))
+        )
         while (await tx.describe_table("cases")).building:  # only the maintainer backfills it
             await asyncio.sleep(0)
         maintainer.cancel()

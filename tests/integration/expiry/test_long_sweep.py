@@ -22,7 +22,7 @@ async def test_only_a_sweep_is_given_more_than_a_day(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(TransactionService, "serve", record)
     async with LocalCluster(1) as cluster, connect(cluster.seeds) as db:
         await db.transactions.create_table("orders")
-        db.transactions._uses_nodes = True
+        db.transactions.use_nodes()
         await db.transactions.describe_table("orders")
         await db.transactions.sweep("orders")
     assert timeouts_ms[Describe] <= 600_000

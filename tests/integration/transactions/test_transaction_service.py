@@ -214,7 +214,7 @@ async def test_a_token_applies_once_across_changes_of_grants(
         assert await db.transactions.write(add, token="shared") is None
         assert await db.transactions.write(add, token="last")
         await security.grant("alice", "admin", "*")
-        db.transactions._transport._identified_until_ms = 0
+        db.transactions._engines._transport._identified_until_ms = 0
         assert await db.transactions.write(add, token="last") is None
     assert await root.table("a").get("k") == 3
 

@@ -111,7 +111,7 @@ def test_transactional_items_expire_during_a_ring_change(monkeypatch: pytest.Mon
         await db.transactions.create_table("items", expiry=Field("until", "number"))
         table = db.transactions.table("items")
         async with run_upkeep(simulation, Counter()):
-            until = db.transactions._engine.store.wall_ms() // 1000 + 5
+            until = db.transactions._engines.renew_local().engine.store.wall_ms() // 1000 + 5
             for number in range(20):
                 await table.put(f"k{number}", {"until": until, "text": EXPIRING * number})
             monkeypatch.setattr(Rebuild, "_pick_source", lambda *_: None)

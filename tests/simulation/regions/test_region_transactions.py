@@ -190,7 +190,7 @@ def test_a_table_of_one_region_leaks_nothing_through_the_shared_tables(
 @pytest.mark.long
 def test_another_client_finishes_a_commit_whose_mark_names_no_keys() -> None:
     async def read_envelopes(db: Database, table: str) -> list:
-        store, cursor, found = db.transactions._engine.store, None, []
+        store, cursor, found = db.transactions._engines.renew_local().engine.store, None, []
         id = await store.find_table(table)
         while True:
             entries, cursor = await store.read_page(id, Segment(), cursor, 9, store.now_ms() + 9000)
@@ -205,10 +205,10 @@ def test_another_client_finishes_a_commit_whose_mark_names_no_keys() -> None:
         with pytest.MonkeyPatch.context() as patch:  # the client dies right after its commit
             patch.setattr(commit._Attempt, "_release", lambda *_, **__: [asyncio.Future()])
             await put_together(eu, ("a", "k", 1), ("b", "k", 2))
-            await eu.transactions._engine.background.cancel()
+            await eu.transactions._engines.renew_local().engine.background.cancel()
         assert all(each.intent for each in await read_envelopes(other, "tx.a"))
         await simulation.passing(20_000)
-        await sweep_items(other.transactions._engine, COMMITS)
+        await sweep_items(other.transactions._engines.renew_local().engine, COMMITS)
         assert not any(each.marks for each in await read_envelopes(other, "tx-commits"))
         assert [await other.transactions.table(name).get("k") for name in "ab"] == [1, 2]
 

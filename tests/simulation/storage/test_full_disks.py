@@ -197,7 +197,7 @@ def test_a_stalled_backfill_blocks_no_read_delete_expiry_or_drop(in_nodes: bool)
     async def scenario(world: Simulation, db: Database) -> None:
         expiry = Field("until", "number")
         table = await create_table(db, "t", "abcdefgh", change_log=True, expiry=expiry)
-        now_s = db.transactions._engine.store.wall_ms() // 1000
+        now_s = db.transactions._engines.renew_local().engine.store.wall_ms() // 1000
         for key in "wxyz":
             await table.put(key, {"kind": "k", "until": now_s + 2})
         await fill(world, ALL)

@@ -158,7 +158,9 @@ def test_a_value_that_only_one_replica_accepted_is_not_returned(
         cut_off(simulation, coordinator := list_owners(db, "a")[0])
         write = asyncio.create_task(table.put("a", "undecided"))
         await simulation.passing(100)
-        await db.transactions._engine.background.cancel()  # or it would retry at another owner
+        await (
+            db.transactions._engines.renew_local().engine.background.cancel()
+        )  # or it would retry at another owner
         await asyncio.gather(write, return_exceptions=True)
         prefer(db, coordinator)
         assert await table.batch_get(["a"], allow_stale=True, timeout_ms=20_000) == ["decided"]

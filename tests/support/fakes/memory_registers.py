@@ -53,7 +53,7 @@ class MemoryCluster:
     async def crash(self, client: Transactions) -> None:
         """Stop a client's background work. Its later requests have no effect."""
         self.stores[client].refuses = lambda *_: True
-        await client._engine.background.cancel()
+        await client._engines.renew_local().engine.background.cancel()
 
     def list_live(self, name: str) -> dict[Slot, Stored]:
         """Return the content of one of the store's tables."""

@@ -48,7 +48,7 @@ class NodeService:
     async def start(self, stack: AsyncExitStack) -> None:
         opening = stack.enter_async_context(connect(self._seed))
         host = await asyncio.create_task(opening, context=self.process.context)
-        self._service = TransactionService(lambda: host.transactions._engine)
+        self._service = TransactionService(lambda: host.transactions._engines.renew_local().engine)
         self.attach()
 
     def attach(self) -> None:

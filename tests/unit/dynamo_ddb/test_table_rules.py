@@ -157,7 +157,9 @@ class Released(Embedded):
 
     def drop(self, name: str) -> None:
         async def drop() -> None:
-            await TableLifecycle(self.db._database.transactions._engine).drop(name, None)
+            await TableLifecycle(self.db._database.transactions._engines.renew_local().engine).drop(
+                name, None
+            )
 
         self.call(self.db._connector.wait, drop)
 

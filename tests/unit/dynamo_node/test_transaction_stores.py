@@ -38,7 +38,9 @@ async def db(cluster):
 @pytest.fixture(params=["client", "node"])
 def store(request, cluster, db):
     on_node = cluster.node("n1").transactions.get()
-    return (on_node if request.param == "node" else db.transactions._engine).store
+    return (
+        on_node if request.param == "node" else db.transactions._engines.renew_local().engine
+    ).store
 
 
 def soon(store):
@@ -77,7 +79,7 @@ async def test_registers(store):
 async def test_a_read_through_a_coordinator_counts_deletions(cluster):
     """Otherwise a transaction would miss an item that was created and deleted since its read."""
     async with connect(cluster.seeds, tls=cluster.tls, reads="server") as db:
-        await test_registers(db.transactions._engine.store)
+        await test_registers(db.transactions._engines.renew_local().engine.store)
 
 
 @pytest.mark.parametrize("strong", [True, False])
@@ -186,7 +188,7 @@ async def test_a_node_and_a_client_transact_on_the_same_items(cluster, db):
 async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatch):
     table = db.transactions.table(await db.transactions.create_table("parts"))
     await asyncio.gather(*(table.put(f"k{number}", {"kind": "a"}) for number in range(100)))
-    store, limits = db.transactions._engine.store, []
+    store, limits = db.transactions._engines.renew_local().engine.store, []
     read_page = store.read_page
 
     def record_limit(table, selection, cursor, limit, deadline_ms):

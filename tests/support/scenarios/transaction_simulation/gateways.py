@@ -115,7 +115,7 @@ class SimulatedGateway:
         while not process.is_dead:
             with suppress(Unavailable):
                 async with connect(*seeds, **options) as db:
-                    store = db.transactions._engine.store
+                    store = db.transactions._engines.renew_local().engine.store
                     for name in ("read", "swap", "get_row", "put_rows", "read_page"):
                         setattr(store, name, partial(self._delay, getattr(store, name)))
                     transactions = serve(db.transactions) if self.is_served else db.transactions

@@ -44,13 +44,16 @@ class EncodingTransport:
     is_authenticated, may_be_needed = False, True
 
     def __init__(self, host: Transactions) -> None:
-        self._host, self._service = host, TransactionService(lambda: host._engine)
+        self._host, self._service = (
+            host,
+            TransactionService(lambda: host._engines.renew_local().engine),
+        )
 
     async def is_needed(self) -> bool:
         return True
 
     async def call(self, request: Request, reply_type: Any, deadline_ms: float) -> Any:
-        timeout_ms = deadline_ms - self._host._engine.store.now_ms()
+        timeout_ms = deadline_ms - self._host._engines.renew_local().engine.store.now_ms()
         try:
             received = unpack_request(pack_request(request))
             kind, body = "", pack(await self._service.serve(Administrator(), received, timeout_ms))
@@ -61,4 +64,4 @@ class EncodingTransport:
 
 def serve(host: Transactions) -> Transactions:
     """Return a client that uses `host` as a restricted user uses a node."""
-    return Transactions(host._engine.store, transport=EncodingTransport(host))
+    return Transactions(host._engines.renew_local().engine.store, transport=EncodingTransport(host))

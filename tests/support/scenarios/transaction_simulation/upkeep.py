@@ -46,7 +46,7 @@ async def _serve(simulation: Simulation, machine: Machine, counts: Counter[str])
             continue
         with suppress(Unavailable):
             async with connect(*seeds, **options) as db:
-                engine = db.transactions._engine
+                engine = db.transactions._engines.renew_local().engine
                 if not await engine.store.find_table(CATALOG):
                     continue
                 counts["upkeep starts"] += 1

@@ -430,7 +430,10 @@ def test_a_transactional_hit_is_a_copy_and_expires(
 ) -> None:
     table = db.transactions.table("transactional", JSON, cache=ReadCache("1h"))
     key *= 60  # longer than the keys of other tables may be
-    value = {"until": db._database.transactions._engine.store.wall_ms() // 1000 + 600}
+    value = {
+        "until": db._database.transactions._engines.renew_local().engine.store.wall_ms() // 1000
+        + 600
+    }
     table.put(key, value)
     table.get(key).clear()
     monkeypatch.delattr(LoopThread, "run")

@@ -64,7 +64,7 @@ async def test_the_first_item_behind_deleted_ones_takes_few_requests(tmp_path, m
         await table.batch_put([("k", {"name": name}, None, name) for name in names])
         for name in names[:-1]:
             if name == "150":  # from here on, the index rows stay, as after a client's crash
-                tx._engine.indexes.discard = lambda rows: None
+                tx._engines.renew_local().engine.indexes.discard = lambda rows: None
             await table.delete("k", sort_key=name)
         await tx.flush()
         for _ in ("in the client", "on the node"):
@@ -96,9 +96,14 @@ async def test_short_runs_remove_the_rows_of_a_dropped_index_a_page_at_a_time(
     for _ in range(10):
         async with connect(Embedded(tmp_path), timeout_ms=60_000) as db:
             assert len([each async for each in db.transactions.table("t").scan(index="kept")]) == 30
-            store = db.transactions._engine.store
+            store = db.transactions._engines.renew_local().engine.store
             rows = await store.find_table(layout.name_rows("t"))
-            pages = _read_pages(db.transactions._engine, rows, Segment(), Pacer(store, FULL_SPEED))
+            pages = _read_pages(
+                db.transactions._engines.renew_local().engine,
+                rows,
+                Segment(),
+                Pacer(store, FULL_SPEED),
+            )
             if sum([len(page.entries) async for page in pages]) == 30:
                 return
     pytest.fail("the dropped index still has rows")

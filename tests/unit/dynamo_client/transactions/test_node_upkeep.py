@@ -17,6 +17,7 @@ from dynamo.transactions.storage.port import Slot, Stored
 from dynamo.transactions.upkeep import directory, due_items, node_upkeep
 from dynamo.transactions.upkeep.agenda import Agenda
 from dynamo.transactions.upkeep.backfill import SharedBackfill, check_progress, read_progress
+from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Field, Index, Unavailable
 
@@ -41,7 +42,9 @@ async def put(table, cluster, keys, lifetime_s):
 
 async def add_index(client):
     """Leave the backfill to others."""
-    await client._lifecycle.alter("t", lambda spec: spec._replace(indexes=(BY_KIND,)))
+    await TableLifecycle(client._engines.renew_local().engine).alter(
+        "t", lambda spec: spec._replace(indexes=(BY_KIND,))
+    )
 
 
 async def wait_for_index(client):
@@ -395,7 +398,12 @@ async def test_a_backfill_of_hours_resumes_within_a_partition_after_each_brief_o
         except Unavailable:
             outages += 1
             info = await client.describe_table("t")
-            check_progress("t", await read_progress(client._engine, info, store.now_ms() + 1000))
+            check_progress(
+                "t",
+                await read_progress(
+                    client._engines.renew_local().engine, info, store.now_ms() + 1000
+                ),
+            )
         await passing(1)
         assert store.entries_read <= 1500
     assert outages > 5

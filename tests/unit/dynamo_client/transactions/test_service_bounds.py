@@ -17,7 +17,7 @@ async def test_one_user_cannot_take_all_requests() -> None:
     host = MemoryCluster().connect()
     await host.create_table("t")
     service, get = (
-        server.TransactionService(lambda: host._engine),
+        server.TransactionService(lambda: host._engines.renew_local().engine),
         requests.Get(requests.Item("t", b"k")),
     )
     users = [*["greedy"] * server.OPEN_REQUESTS_MAX, "other"]

@@ -219,7 +219,7 @@ async def test_the_change_log_slows_its_writers_and_starves_no_publisher():
             lambda number: client.table("t").put("k", 1, sort_key=f"{name}{number}"),
             20,
             8,
-            lambda: sum(map(len, client._engine.publisher.list_queues("t"))),
+            lambda: sum(map(len, client._engines.renew_local().engine.publisher.list_queues("t"))),
         )
 
     results = await asyncio.gather(write_from(near, "near"), write_from(far, "far"))
