@@ -46,8 +46,8 @@ def extend_credits(order: Order, now_ms: int) -> None:
     left, tax_left = _sum_by_rate(order, _list_sold(order))
     credited, credited_tax = _sum_by_rate(order, (s for c in order.credits for s in c.tax_shares))
     left, tax_left = left - credited, tax_left - credited_tax
-    waiting = lost_refunds_total(order, only_unresolved=True).times(int(len(left) > 1))
-    due_nanos, returned = _count_due_nanos(order, waiting) - credited.total(), Counter[str]()
+    due_nanos = _count_due_nanos(order, has_several_rates=len(left) > 1) - credited.total()
+    returned = Counter[str]()
     goods = [each for each in list_credited_goods(order) if not each.is_in_credits]
     for each in goods:
         each.is_in_credits = True
@@ -71,12 +71,14 @@ def extend_credits(order: Order, now_ms: int) -> None:
     )
 
 
-def _count_due_nanos(order: Order, waiting: Money) -> int:
+def _count_due_nanos(order: Order, *, has_several_rates: bool) -> int:
     if is_cancelled(order) or order.payment_state == order_pb2.ORDER_PAYMENT_STATE_REFUNDED:
         return read_amount(order, order.total).nanos
     account = derive_account(order)
     repaid = account.refunded + account.paid_by_hand + account.unpaid
-    return max(account.promised, repaid - waiting).nanos
+    if has_several_rates:  # a lost refund waits until its rate is known
+        repaid -= lost_refunds_total(order, only_unresolved=True)
+    return max(account.promised, repaid).nanos
 
 
 def _weigh_return(order: Order, goods: OrderReturn) -> Counter[str]:

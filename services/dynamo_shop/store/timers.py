@@ -3,7 +3,6 @@
     key: kind/minute    sort key: due time/id    value: when the timer was first set
     key: kind           sort key: due/hour       marks an hour that has timers
     key: kind           sort key: start          value: the oldest minute that may have timers
-    key: kind           sort key: ahead          value: the same for marked timers, after a pause
 
 Set a timer before the write that may need recovery: a stock hold, a saga, a provider request. A
 timer is deleted only after its handler returns, so a crash cannot lose it. Several processes may
@@ -13,9 +12,7 @@ If its handler tolerates early calls, a timer that is due again soon stays where
 process remembers the new time. That saves a put and a delete.
 
 Releases up to 0.3.0 mark no hours, so the first sweep after a long downtime scans the table and
-adds the marks. In a secured shop, services may not scan, and `dynamo-shop credentials` does it. An
-old release may run again later, so sweeps also work through the whole downtime, 15 minutes of it
-each.
+adds the marks. In a secured shop, services may not scan, and `dynamo-shop credentials` does it.
 """
 
 import asyncio
@@ -62,16 +59,13 @@ ROUNDING_MS = 1_000
 """Rescheduled times are rounded up to this, so that processes which fire the same timer together
 write the same successor."""
 HOUR_MS = 60 * SLOT_MS
-"""After a longer pause, the marked hours are read first."""
-RECHECK_MS = 15 * SLOT_MS
-"""How much of such a pause each sweep then reads in full, because releases up to 0.3.0 set timers
-without marks. Raising it finds those sooner, in longer sweeps."""
+"""After a longer pause, only the marked hours are read."""
 POSTPONE_MS = 2 * SLOT_MS
 """How far past its stored time a timer is postponed in memory. Must stay below LATE_MS."""
 POSTPONED_MAX = 10_000
 """Per kind. Further timers are rewritten."""
 _REMEMBERED_HOURS = 256
-_START, _AHEAD, _MARK = "start", "ahead", "due/"
+_START, _MARK = "start", "due/"
 _DIGITS = 15
 
 TimerHandler: TypeAlias = Callable[[str, int], Awaitable[int | None]]
@@ -167,17 +161,17 @@ class DurableTimers:
         postponed = await self._fire_postponed(now_ms, handler)
         latest_ms = (now_ms - LATE_MS - SLOT_MS) // SLOT_MS * SLOT_MS
         start_ms = latest_ms if stored_ms is None else min(stored_ms, latest_ms)
-        ahead, stop_ms = _Sweep(0, now_ms, now_ms), now_ms + 1
+        slots_ms: Iterable[int] = range(start_ms, now_ms + 1, SLOT_MS)
         if latest_ms - start_ms > HOUR_MS and (is_marked := is_marked or await self._mark_all()):
-            ahead = await self._sweep_ahead(start_ms, latest_ms, now_ms, handler)
-            stop_ms, self._is_idle = start_ms + RECHECK_MS, False
-        swept = await self._sweep(range(start_ms, stop_ms, SLOT_MS), now_ms, handler)
-        if (open_ms := min(swept.open_ms, stop_ms)) != stored_ms:
-            await self._write_start(open_ms, is_marked)
-        if stored_ms is not None and open_ms // HOUR_MS > stored_ms // HOUR_MS:
-            await self._delete_marks(open_ms - HOUR_MS)
-        self._fired_until_ms = min(ahead.fired_until_ms, swept.fired_until_ms)
-        return postponed + ahead.fired + swept.fired
+            missed_ms = await self._list_marked_slots(start_ms, latest_ms)
+            slots_ms = [*missed_ms, *range(latest_ms, now_ms + 1, SLOT_MS)]
+        swept = await self._sweep(slots_ms, now_ms, handler)
+        if swept.open_ms != stored_ms:
+            await self._write_start(swept.open_ms, is_marked)
+        if stored_ms is not None and swept.open_ms // HOUR_MS > stored_ms // HOUR_MS:
+            await self._delete_marks(swept.open_ms - HOUR_MS)
+        self._fired_until_ms = swept.fired_until_ms
+        return postponed + swept.fired
 
     async def list_ids(self, within_ms: int, deadline: Deadline) -> list[str]:
         """Return the ids that are overdue, or due within this time. Raises DynamoError.
@@ -201,22 +195,6 @@ class DurableTimers:
         start_ms, is_marked = await self._read_start()
         if start_ms is not None and not is_marked and self._wall_ms() - start_ms > HOUR_MS:
             await self._write_start(start_ms, await self._mark_all())
-
-    async def _sweep_ahead(
-        self, start_ms: int, latest_ms: int, now_ms: int, handler: TimerHandler
-    ) -> _Sweep:
-        """Sweep the marked hours of a pause, and the slots from `latest_ms` on."""
-        stored = (await self._table.get(self._kind, sort_key=_AHEAD)).values
-        from_ms = min(max([start_ms, *stored]), latest_ms)
-        missed = await self._list_marked_slots(from_ms, latest_ms)
-        swept = await self._sweep(
-            [*missed, *range(latest_ms, now_ms + 1, SLOT_MS)], now_ms, handler
-        )
-        if swept.open_ms not in stored:
-            await self._table.put(self._kind, swept.open_ms, sort_key=_AHEAD)
-        if swept.open_ms // HOUR_MS > from_ms // HOUR_MS:
-            await self._delete_marks(swept.open_ms - HOUR_MS)
-        return swept
 
     async def _sweep(self, slots_ms: Iterable[int], now_ms: int, handler: TimerHandler) -> _Sweep:
         fired, fired_until_ms, open_ms = 0, now_ms, now_ms
@@ -336,7 +314,7 @@ class DurableTimers:
         return (int(values[0]), isinstance(values[0], str)) if values else (None, True)
 
     async def _write_start(self, start_ms: int, is_marked: bool) -> None:
-        """Releases up to 0.3.0 set no marks. They accept the text, and replace it with a number."""
+        """Text says that all timers have marks. Releases up to 0.3.0 stored a number."""
         await self._table.put(self._kind, str(start_ms) if is_marked else start_ms, sort_key=_START)
 
     def _slot(self, at_ms: int) -> str:

@@ -3,7 +3,6 @@
 from dynamo_protos.shop import currency_pb2_grpc
 from dynamo_protos.shop.currency_pb2 import ListCurrenciesRequest, ListCurrenciesResponse
 from dynamo_shop.domain.errors import FailedPrecondition, InvalidArgument
-from dynamo_shop.domain.sample_rates import SAMPLE_CURRENCY
 from dynamo_shop.runtime.peers import Peers, call_peer
 
 MAX_AGE_S = 2.0
@@ -13,11 +12,7 @@ MAX_AGE_S = 2.0
 async def list_currencies(peers: Peers, timeout_ms: float) -> ListCurrenciesResponse:
     """Raises PeerFailed."""
     stub = peers.stub("currency", currency_pb2_grpc.CurrencyServiceStub)
-    listed = await call_peer(stub.ListCurrencies, ListCurrenciesRequest(), timeout_ms)
-    if not listed.shop_currency_code:  # the service runs an earlier release
-        listed.shop_currency_code, listed.uses_sample_rates = SAMPLE_CURRENCY, True
-        listed.known_currency_codes.extend(listed.currency_codes)
-    return listed
+    return await call_peer(stub.ListCurrencies, ListCurrenciesRequest(), timeout_ms)
 
 
 def check_on_sale(listed: ListCurrenciesResponse, code: str) -> None:

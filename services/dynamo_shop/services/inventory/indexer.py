@@ -60,7 +60,7 @@ class ShortageIndexer:
             await asyncio.sleep(FEED_PAUSE_S)
 
     async def follow_events(self) -> None:
-        """Index the changes of releases up to 0.5.0, during an upgrade or after a rollback."""
+        """Keep the consumer group moving: its stored position holds back the topic's trimming."""
 
         async def update(events: Sequence[events_pb2.Event]) -> None:
             ids = sorted({event.key for event in events})

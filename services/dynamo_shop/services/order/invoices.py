@@ -127,7 +127,7 @@ class Invoices:
                 )
 
     async def follow_restores(self) -> None:
-        """Start each new series at once, in case the shop is rolled back before it is used."""
+        """Seal the table at once, so that even a backup without invoices shows its restore."""
 
         async def start() -> None:
             if self._records.restores.is_shared:

@@ -14,7 +14,6 @@ from dynamo_shop.store.timers import (
     LATE_MS,
     POSTPONE_MS,
     QUIET_MS,
-    RECHECK_MS,
     RETRY_DELAY_MS,
     SLOT_MS,
     SWEEP_MS,
@@ -99,20 +98,6 @@ async def test_catching_up_reads_only_the_hours_that_have_timers(history: str) -
         assert await harness.fire_at(NOW_MS + hours * HOUR_MS) == due
         assert len(queries) < 150 or history == "secured"
     assert not [mark async for mark in query("hold", start="due/", stop="due0")]
-
-
-async def test_a_pause_cannot_skip_the_timer_of_an_earlier_release_that_ran_alongside() -> None:
-    harness, due_ms = TimerHarness(), NOW_MS + 3 * HOUR_MS
-    await harness.timers.set("marked", NOW_MS + 7 * HOUR_MS)
-    await harness.table.put(f"hold/{due_ms // SLOT_MS}", NOW_MS, sort_key=f"{due_ms:015}/unmarked")
-    assert await harness.fire_at(NOW_MS + 10 * HOUR_MS) == ["marked"]
-    fired = []
-    for _ in range(10 * HOUR_MS // RECHECK_MS):
-        harness.timers = DurableTimers(harness.table, "hold", lambda: harness.now_ms)  # a restart
-        fired += await harness.fire_at(harness.now_ms + SWEEP_MS)
-    assert fired == ["unmarked"]
-    start = await harness.table.get("hold", sort_key="start")
-    assert harness.now_ms - int(start.values[0]) <= LATE_MS + SLOT_MS
 
 
 def test_a_backlog_from_before_a_pause_does_not_read_the_missed_minutes() -> None:
