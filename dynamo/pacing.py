@@ -14,7 +14,7 @@ Invariant: share_min <= share <= 1, and a job does some work in each step.
 
 from collections.abc import Callable
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 STEP_MS, IDLE_STEP_MS = 1.0, 20.0
 """The length of a step beside clients, and without any. Raising them speeds up jobs; lowering them
@@ -36,8 +36,6 @@ REQUESTS_MIN = 5
 down jobs."""
 SAMPLE_MS = 5.0
 """The least time between two sampled requests. Lowering it costs CPU time under load."""
-
-T = TypeVar("T")
 
 
 class Pace(NamedTuple):
@@ -136,7 +134,7 @@ class Job:
         """
         return self.governor.read_clock_ms() < self._ends_ms
 
-    def run_step(self, now_ms: float, step: Callable[..., T], *arguments: object) -> T:
+    def run_step[T](self, now_ms: float, step: Callable[..., T], *arguments: object) -> T:
         """Return `step(*arguments)`, and begin the pause after it.
 
         A message can start a step during a pause. What is left of the pause then shortens the step.

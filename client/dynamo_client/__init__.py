@@ -6,8 +6,6 @@ async with connect("127.0.0.1:7400") as db:
     await cart.put("alice", [*(item.value if item.found else []), "apples"], item.context)
 """
 
-from typing import TYPE_CHECKING
-
 from dynamo.errors import (
     AccessDenied,
     Code,

@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from math import ceil
 from types import TracebackType
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DeadlineExceeded, Failure, InvalidRequest, Unavailable, UnknownTable
@@ -83,8 +83,6 @@ from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import InternalTable, Table
-
-T = TypeVar("T")
 
 
 def connect(
@@ -274,7 +272,7 @@ class Database(OpensCommerce):
             self._stack.push_async_callback(self._transactions._engines.close)
         return self._transactions
 
-    async def transact(
+    async def transact[T](
         self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`.

@@ -8,7 +8,7 @@ See design/clients.md#mappings-and-the-django-cache.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from datetime import datetime
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import DynamoError, InvalidRequest, UnknownTable, ValueTooLarge
@@ -26,8 +26,6 @@ from dynamo_client.locks import Lock
 from dynamo_client.memoizing import Memoizing, Step
 from dynamo_client.streams.strong_entries import StrongEntries
 from dynamo_client.strong import Conflict, StrongTable, StrongWrite
-
-T = TypeVar("T")
 
 BATCH_ITEMS, BATCH_BYTES = 200, 4 << 20
 """Each batch of a bulk call has the connection's timeout. Raising them saves round trips; lowering
@@ -261,7 +259,7 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
             if key := find_key(entry):
                 yield key, decode_value(codec, entry.value)
 
-    async def _use_table(self, step: Step[T], *, may_create: bool) -> T | None:
+    async def _use_table[T](self, step: Step[T], *, may_create: bool) -> T | None:
         return await (self._run(step) if may_create else self._run_if_exists(step))
 
     async def _open(self) -> StrongTable:
@@ -273,7 +271,7 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
         self._table = table = await asyncio.ensure_future(self._find_table())
         return table
 
-    async def _run_if_exists(
+    async def _run_if_exists[T](
         self, call: Callable[[StrongTable], Awaitable[T]], key: str | None = None
     ) -> T | None:
         """Like `_run`, but return None if the table is missing or cannot hold `key`."""
@@ -290,7 +288,7 @@ class TableMapping(Memoizing, Generic[V, MaybeV]):
                 raise
         return await call(current)
 
-    async def _run(self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
+    async def _run[T](self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
         """Run a call, and repeat it if its table was dropped or replaced."""
         table = self._table or await self._open()
         try:

@@ -4,12 +4,10 @@ They are also the AttributeError or TypeError that Python would raise, so `hasat
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 
 from dynamo.errors import InvalidRequest
 from dynamo_client._requests.arguments import is_empty
-
-C = TypeVar("C", bound=type)
 
 
 class UnsupportedCall(InvalidRequest, AttributeError):
@@ -96,7 +94,7 @@ def refuse_options(table: str, kind: TableKind, options: Mapping[str, object]) -
             )
 
 
-def explain_missing_calls(kind: TableKind) -> Callable[[C], C]:
+def explain_missing_calls[C: type](kind: TableKind) -> Callable[[C], C]:
     """Return a decorator for a table class. Type checkers still report the calls as missing."""
 
     def decorate(table_type: C) -> C:

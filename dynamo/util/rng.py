@@ -4,9 +4,6 @@ The runtime uses a different seed for each node and start.
 """
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _MASK = (1 << 64) - 1
 
@@ -28,10 +25,10 @@ class SeededRng:
         mixed = ((mixed ^ (mixed >> 27)) * 0x94D049BB133111EB) & _MASK
         return ((mixed ^ (mixed >> 31)) * bound) >> 64
 
-    def one_of(self, choices: Sequence[T]) -> T:
+    def one_of[T](self, choices: Sequence[T]) -> T:
         return choices[self.below(len(choices))]
 
-    def sample(self, choices: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, choices: Sequence[T], count: int) -> list[T]:
         """Return `count` distinct elements, or all if there are fewer."""
         left = list(choices)
         return [left.pop(self.below(len(left))) for _ in range(min(count, len(left)))]

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo_client._runtime.loop_thread import (
@@ -17,8 +17,6 @@ from dynamo_client._runtime.uwsgi import require_safe_forks
 from dynamo_client.codecs import Codec
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
-
-T = TypeVar("T")
 
 
 class Connector:
@@ -57,11 +55,11 @@ class Connector:
         finally:
             self._is_scoped = False
 
-    def call(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a request on the caller's connection."""
         return self.connection().run(make())
 
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def wait[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a task on the caller's connection."""
         return self.connection().wait(make)
 

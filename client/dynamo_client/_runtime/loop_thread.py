@@ -7,15 +7,13 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 
 from dynamo_client._runtime.blocking_request import WAS_CLOSED, BlockingRequest
 from dynamo_client._runtime.database_thread import DatabaseThread
 from dynamo_client._runtime.event_loop import GREEN_MODULES, find_green_selector_module
 from dynamo_client.database import Database
 from dynamo_client.errors import Closed
-
-T = TypeVar("T")
 
 Owner: TypeAlias = tuple[int, int | None]
 """The callers that can share a connection: a process and, if threads are patched, an OS thread,
@@ -66,7 +64,7 @@ class LoopThread:
             )
         )
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a request, in the calling thread if the connection is idle. Ctrl-C cancels it."""
         dispatcher = self.background.dispatcher
         if dispatcher is not None and not dispatcher.is_held_by_caller():
@@ -79,12 +77,12 @@ class LoopThread:
             raise
         return self.wait(lambda: coroutine)
 
-    def call(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Like `run`, on a connection that the caller may no longer be able to use."""
         self.check()
         return self.run(make())
 
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def wait[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine as a task, which leaves the connection idle while it sleeps."""
         self.check()
         request = BlockingRequest(make())
@@ -99,7 +97,7 @@ class LoopThread:
             raise
         return cast(T, request.result())
 
-    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
+    def submit[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Start a coroutine on the loop. Raises Closed. It is not safe from interrupts."""
         loop = self.check()
         coroutine = make()

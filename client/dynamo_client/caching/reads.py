@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from math import inf
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from dynamo.codecs.keys import as_key
 from dynamo.errors import DynamoError, Unavailable
@@ -38,7 +38,6 @@ SHARED_READS = 2
 """How many reads of other callers a miss waits for. The first may be cancelled, or be older than a
 write. Raising it saves reads of an item that keeps changing, and delays its callers."""
 
-T = TypeVar("T")
 Loaded: TypeAlias = EncodedItem | DynamoError
 Load: TypeAlias = Callable[[list[tuple[bytes, bytes]], int | None, float], Awaitable[list[Loaded]]]
 """Reads items from the nodes, given their keys and sort keys, an R and a deadline."""
@@ -110,7 +109,7 @@ class CachedReads:
             raise found
         return found
 
-    async def get_batch(
+    async def get_batch[T](
         self,
         pairs: Sequence[tuple[object, object]],
         timeout_ms: object,

@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, TypedDict, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.security.access_keys import AccessKey
@@ -24,8 +24,6 @@ from dynamo_client.mapping import LazyMapping, TableMapping
 from dynamo_client.merging import Merge
 from dynamo_client.strong import StrongTable
 from dynamo_client.table import Table
-
-T = TypeVar("T")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -171,7 +169,7 @@ class Client(OpensCommerce):
             self._transactions = LazyTransactions(self._resolve)
         return self._transactions
 
-    async def transact(
+    async def transact[T](
         self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`."""

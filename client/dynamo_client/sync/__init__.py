@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import Future
 from operator import methodcaller
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, Unpack, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import (
@@ -226,8 +226,6 @@ __all__ = [
     "encode_number",
     "typed",
 ]
-
-T = TypeVar("T")
 
 
 def connect(
@@ -483,7 +481,7 @@ class Database:
 
         return Transactions(self._connector)
 
-    def transact(
+    def transact[T](
         self, fn: Callable[["lazy.Transaction"], T], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` in this thread as a serializable transaction, again after a conflict.
@@ -504,11 +502,11 @@ class Database:
 
         return self.wait(read_token)
 
-    def wait(self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def wait[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the background loop; an interrupt in the caller cancels it."""
         return self._connector.wait(make)
 
-    def submit(self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
+    def submit[T](self, make: Callable[[], Coroutine[Any, Any, T]]) -> "Future[T]":
         """Start a coroutine in the loop's thread. Raises Closed."""
         return self._connector.connection().submit(make)
 

@@ -12,7 +12,7 @@ from collections.abc import (
 )
 from datetime import datetime
 from functools import partial
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest
@@ -30,8 +30,6 @@ from dynamo_client.strong import Conflict, StrongTable
 from dynamo_client.sync import lazy_types as lazy
 from dynamo_client.sync.calls import run_update_in_steps
 from dynamo_client.sync.iterators import StrongEntries
-
-T = TypeVar("T")
 
 
 class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]):
@@ -170,7 +168,7 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
     def __repr__(self) -> str:
         return f"TableMapping({self.name!r})"
 
-    def _run_for_key(
+    def _run_for_key[T](
         self, key: str, call: Callable[[asynchronous.TableMapping[V, MaybeV]], Awaitable[T]]
     ) -> T:
         """Raise KeyError here: the dispatcher would take it for an interrupt, and reconnect."""
@@ -200,12 +198,12 @@ class TableMapping(BlockingMemoizing, MutableMapping[str, V], Generic[V, MaybeV]
     def _scan_items(self) -> Iterator[tuple[str, V]]:
         return ((key, decode_value(codec, payload)) for key, payload, codec in self._scan())
 
-    def _run(self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
+    def _run[T](self, call: Callable[[StrongTable], Awaitable[T]]) -> T:
         """Run a call of the asyncio table."""
         connection, mapping = self._binding.resolve()
         return connection.run(mapping._run(call))
 
-    def _run_if_exists(self, call: Callable[[StrongTable], Awaitable[T]]) -> T | None:
+    def _run_if_exists[T](self, call: Callable[[StrongTable], Awaitable[T]]) -> T | None:
         """Like `_run`, but return None if the table is missing."""
         connection, mapping = self._binding.resolve()
         return connection.run(mapping._run_if_exists(call))

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, NamedTuple, Never, Self, TypeVar
+from typing import Any, NamedTuple, Never, Self
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import InvalidRequest, reraise_interrupt
@@ -30,8 +30,6 @@ from dynamo_client.transactions import table as asynchronous
 from dynamo_client.transactions.attempts import TransactionAttempts
 from dynamo_client.transactions.direct_grants import Conversion
 from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
-
-T = TypeVar("T")
 
 ItemName = tuple[TransactionalTable, Key] | tuple[TransactionalTable, Key, Key]
 
@@ -181,7 +179,7 @@ class Transactions:
         unwrapped: list[Any] = [(_unwrap(each[0], self._connector), *each[1:]) for each in items]
         return self._connector.call(lambda: self._manager.read(unwrapped, timeout_ms=timeout_ms))
 
-    def transact(self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
+    def transact[T](self, fn: Callable[[Transaction], T], *, timeout_ms: float | None = None) -> T:
         """Run `fn` as a serializable transaction, again after a conflict, and return its result.
 
         `fn`: reads and writes through the `Transaction` that it is given. It runs again after a
@@ -399,8 +397,8 @@ class Transactions:
     def maintain(self, *, interval_ms: float = 30000) -> None:
         """Sweep all tables and finish interrupted table changes, until cancelled.
 
-        A sweep does one table's background work; see `sweep`. The nodes normally do this work
-        themselves. Call it only where the upgrade guide says so.
+        A sweep does one table's background work; see `sweep`. The nodes do this work themselves,
+        so no program needs to call it.
 
         `interval_ms`: the time between sweeps. Lowering it makes expiry faster.
         """
@@ -425,7 +423,7 @@ class Transactions:
 
         A dropped table's change log stays readable for a day under the table's name. If the role
         had no grant on this name before, the call first erases such logs, so that the role cannot
-        read an earlier table's data. The upgrade guide describes further grants during an upgrade.
+        read an earlier table's data.
 
         `role`: the name of an existing role.
         `table`: the table's name.
@@ -436,8 +434,7 @@ class Transactions:
     def convert_grants(self, *, dry_run: bool = False) -> list[Conversion]:
         """Replace all grants on `tx` tables with grants on the transactional tables' own names.
 
-        Upgrade the clients of these roles first; see the upgrade guide. If the call is interrupted,
-        repeat it.
+        If the call is interrupted, repeat it.
 
         `dry_run`: True to return the planned conversions without applying them.
         """

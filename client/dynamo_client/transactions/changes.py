@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import gcd
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
@@ -31,8 +31,6 @@ from dynamo_client.streams.waiting import ChangeSource
 from dynamo_client.transactions.conversion import Conversion
 from dynamo_client.transactions.records import Records
 from dynamo_client.transactions.remote import RemoteTables
-
-T = TypeVar("T")
 
 PAGE_RECORDS = 100
 """Records per shard and poll. Raising it saves requests in a backlog, and holds more values."""
@@ -230,7 +228,9 @@ class TransactionalChanges(ChangeSource[TransactionalChange[V]]):
         tables, deadline_ms = await self._choose_tables(), self._start()
         return await run_all(tables.find_log_end(log, shard, deadline_ms) for shard in shards)
 
-    async def _retry(self, request: Callable[[], Awaitable[T]], *transient: type[Exception]) -> T:
+    async def _retry[T](
+        self, request: Callable[[], Awaitable[T]], *transient: type[Exception]
+    ) -> T:
         clock = asyncio.get_running_loop().time
         deadline_s = 0.0  # set at the first failure, whose cause may be a pause of this process
         transient += Unavailable, TransactionConflict

@@ -32,6 +32,10 @@ class Engines:
         """Whether the last choice found that the connection has a user."""
         return self._transport is not None and self._transport.is_authenticated
 
+    def avoid_nodes(self) -> None:
+        """Use the own engine from now on, whatever the user's grants are."""
+        self._transport = None
+
     async def choose(self, *, has_token: bool = False) -> EngineTables | RemoteTables:
         """Return the tables for the next request. `has_token` is for a write that has one."""
         if self._transport is None or self._remote is None:

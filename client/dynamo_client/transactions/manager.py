@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Never, TypeVar, get_args
+from typing import Any, Never, get_args
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_interrupt
@@ -54,8 +54,6 @@ from dynamo_client.transactions.optimistic import Action, AnyTable, Transaction,
 from dynamo_client.transactions.remote import TABLE_CHANGE_MS, Transport
 from dynamo_client.transactions.table import TransactionalTable
 from dynamo_client.unsupported import TRANSACTIONAL, refuse_options
-
-T = TypeVar("T")
 
 TIMEOUT_MS = 5000.0
 """The least default timeout: a write may have to wait until a dead client's intent is overdue."""
@@ -367,7 +365,7 @@ class Transactions:
         values = await tables.read(targets, self._start(timeout_ms))
         return [table._conversion.load(each) for table, each in zip(opened, values, strict=True)]
 
-    async def transact(
+    async def transact[T](
         self, fn: Callable[[Transaction], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction, again after a conflict, and return its result.
@@ -583,7 +581,7 @@ class Transactions:
         duration_ms = self.timeout_ms if timeout_ms is None else as_timeout_ms(timeout_ms)
         return self._engines.store.now_ms() + duration_ms
 
-    def _run_deferred(
+    def _run_deferred[T](
         self, request: Callable[[], Awaitable[T]], deadline_ms: float | None = None
     ) -> Awaitable[T]:
         end_ms = self._start(TABLE_CHANGE_MS) if deadline_ms is None else deadline_ms

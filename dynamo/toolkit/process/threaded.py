@@ -5,11 +5,9 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.toolkit.process.real_time import RealTimeLoop
-
-Result = TypeVar("Result")
 
 
 class BackgroundContext[Resource]:
@@ -33,7 +31,7 @@ class BackgroundContext[Resource]:
         self._stopping.set_result(None)
         self._thread.join()
 
-    def wait(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
+    def wait[Result](self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine on the context's loop and return its result."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo.errors import Code, Failure, UnknownTable
 from dynamo.transactions.dynamodb.stored_items import find_item_check
@@ -22,8 +22,6 @@ from dynamo.transactions.storage.envelope import Address, pack, unpack
 from dynamo.transactions.storage.index_rows import IndexFields
 from dynamo.transactions.storage.port import SUPERSEDED, Segment, Slot, Store, Stored
 from dynamo.util.tuples import new_tuple
-
-T = TypeVar("T")
 
 LEASE_MS = 1000.0
 """How long a definition is used. Raising it delays backfills; lowering it adds catalog reads."""
@@ -165,7 +163,7 @@ class Catalog:
             raise UnknownTable(f"the table {ref.name} was dropped and created again; reopen it")
         return table
 
-    async def run(
+    async def run[T](
         self, ref: TableRef, deadline_ms: float, operation: Callable[[OpenTable], Awaitable[T]]
     ) -> T:
         """Run an operation, and again if the cached table turns out to have been replaced."""

@@ -7,6 +7,7 @@ row against its item. Row ids are never reused, so a late delete removes nothing
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+from itertools import batched
 
 from dynamo.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
 from dynamo.transactions.engine.catalog import ItemLocation
@@ -86,10 +87,8 @@ class IndexWriter:
             self._waiting.update(row.table for row in rows)
 
     async def delete(self, rows: Iterable[Slot]) -> None:
-        rows = list(rows)
-        for start in range(0, len(rows), DELETES_AT_ONCE):
+        for chunk in batched(list(rows), DELETES_AT_ONCE, strict=False):
             deadline_ms = self._store.now_ms() + TIMEOUT_MS
-            chunk = rows[start : start + DELETES_AT_ONCE]
             await run_all(self._store.delete_row(row, deadline_ms) for row in chunk)
 
     async def _delete_dead(self) -> None:

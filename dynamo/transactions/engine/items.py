@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import (
     AccessDenied,
@@ -26,8 +26,6 @@ from dynamo.transactions.expiry import has_expired
 from dynamo.transactions.storage.envelope import Envelope
 from dynamo.transactions.storage.port import Store
 from dynamo.transactions.values import Update, Written
-
-T = TypeVar("T")
 
 _LOG_IS_BEHIND = Failure(
     Code.OVERLOADED, "the item changes faster than its log is written", retry_after_ms=50
@@ -155,7 +153,7 @@ class Items:
             raise _LOG_IS_BEHIND.error()
         return bool(envelope.marks or envelope.outbox)
 
-    async def _run(
+    async def _run[T](
         self, item: ItemLocation, step: Step[T], deadline_ms: float, *, may_queue: bool = False
     ) -> T:
         backoff = None

@@ -1,6 +1,7 @@
 """Pages of queries, scans and index queries. Each item is read linearizably by itself."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import batched
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -183,8 +184,8 @@ class IndexRange(NamedTuple):
                     unknown.append(_find_item(self.table, pointer))
                 else:
                     found.add((head + pointer.tail, _find_item(self.table, pointer)))
-            for at in range(0, len(unknown), INDEX_PAGE_ROWS):
-                items = await self.read_items(unknown[at : at + INDEX_PAGE_ROWS], deadline_ms)
+            for chunk in batched(unknown, INDEX_PAGE_ROWS, strict=False):
+                items = await self.read_items(chunk, deadline_ms)
                 found.update((each.sort, each.slot) for each in items if each.sort.startswith(head))
             if cursor is None:
                 break

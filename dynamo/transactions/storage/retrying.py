@@ -3,7 +3,7 @@
 import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.config import TableConfig
 from dynamo.errors import (
@@ -57,8 +57,6 @@ from dynamo.transactions.storage.port import (
     gather_swaps,
 )
 from dynamo.util.tuples import new_tuple
-
-T = TypeVar("T")
 
 PAUSE_MS_MIN, PAUSE_MS_MAX = 10.0, 200.0
 """Bounds of the backoff after a failed request."""
@@ -421,7 +419,7 @@ class RetryingStore(Store):
         finally:
             del unknown  # as in `swap`
 
-    async def _retry(self, request: Callable[[], Awaitable[T]], deadline_ms: float) -> T:
+    async def _retry[T](self, request: Callable[[], Awaitable[T]], deadline_ms: float) -> T:
         """Repeat a request that is idempotent."""
         self._require_usable()
         backoff = Backoff(PAUSE_MS_MIN, PAUSE_MS_MAX)

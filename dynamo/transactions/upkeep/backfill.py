@@ -5,6 +5,7 @@ began FENCE_MS after the register's generation was published. Ranks only prevent
 """
 
 import asyncio
+from itertools import batched
 from typing import NamedTuple
 
 from dynamo.errors import Failure, Unavailable
@@ -135,8 +136,8 @@ class SharedBackfill:
         partitions, width, pacer = self._choose_partitions(table), 1, self._pacer
         if any(each.id == table.items and len(each.regions) > 1 for each in store.list_tables()):
             width, pacer = DISTANT_PARTITIONS, self._distant_pacer
-        for at in range(0, len(partitions), width):
-            await run_all(map(sweep, partitions[at : at + width]))
+        for chunk in batched(partitions, width, strict=False):
+            await run_all(map(sweep, chunk))
             if store.now_ms() >= started_ms + REPORT_MS:
                 break
         has_worked = self._done != before

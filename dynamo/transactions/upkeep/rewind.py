@@ -14,6 +14,7 @@ See design/backups.md#rewinds.
 """
 
 import asyncio
+from itertools import batched
 
 from msgspec.structs import replace
 
@@ -40,8 +41,7 @@ async def reset_tables(engine: Engine, failures: FailureLog) -> None:
         is_done = await _reset_segment(engine, Segment(), failures)
         if is_done is None:  # a partition without a quorum must not hold up the others
             segments = [Segment(at, store.partitions) for at in range(store.partitions)]
-            for start in range(0, len(segments), SEGMENTS_AT_ONCE):
-                some = segments[start : start + SEGMENTS_AT_ONCE]
+            for some in batched(segments, SEGMENTS_AT_ONCE, strict=False):
                 await run_all(_reset_segment(engine, each, failures) for each in some)
         await asyncio.sleep(RECHECK_S if is_done else RETRY_S)
 

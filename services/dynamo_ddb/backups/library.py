@@ -8,6 +8,7 @@ See design/transactions.md#dynamodb-backups.
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
+from itertools import batched
 from typing import Any, NamedTuple
 
 import structlog
@@ -203,8 +204,7 @@ class BackupLibrary:
         listed = [*attempts.items()]
         found = {each: self._manifests[each] for each in listed if each in self._manifests}
         missing = [each for each in listed if each not in found]
-        for start in range(0, len(missing), CONCURRENT_READS):
-            chunk = missing[start : start + CONCURRENT_READS]
+        for chunk in batched(missing, CONCURRENT_READS, strict=False):
             read = await asyncio.gather(*(_read_intact(self._archive, *each) for each in chunk))
             found |= {(stored.id, stored.attempt): stored for stored in read if stored}
         self._manifests = dict([*found.items()][:CACHED_MANIFESTS_MAX])

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo.toolkit.inputs.dynamodb import CURSOR_FIELDS, DataFile, extract_items, list_data_files
 from dynamo.toolkit.inputs.errors import InputError, warn
@@ -20,8 +20,6 @@ from dynamo.transactions.dynamodb.values import item_size
 from dynamo_client import Record
 from dynamo_ddb.errors import DynamoDBError, SerializationException
 from dynamo_ddb.http.messages import encode_json
-
-T = TypeVar("T")
 
 BATCH_BYTES, BATCH_S = 256 << 10, 2.0
 """Items that are parsed at once. An import can be cancelled only between two batches."""
@@ -41,7 +39,7 @@ class ImportedItem(NamedTuple):
         prefix = f"item {self.number}: " if self.number else ""
         return InputError(self.file, self.line, prefix + problem)
 
-    def parse(self, check: Callable[[object], T]) -> T:
+    def parse[T](self, check: Callable[[object], T]) -> T:
         """Return what `check` makes of the item. Raises InputError."""
         try:
             return check(self.raw)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from dynamo.toolkit.process.offload import run_aside
 from dynamo_client import Security
@@ -15,9 +15,6 @@ from dynamo_ddb.pacing import Pacer
 from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.statistics import TableCounter
 from dynamo_ddb.tables.table import Table
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 Members = dict[str, Any]
 """A JSON object. A request has passed the check of its shape."""
@@ -45,7 +42,9 @@ class Context:
         """The region for which the request is signed, or ""."""
         return find_region(self.headers.get(b"authorization", b""))
 
-    async def compute(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    async def compute[*Arguments, T](
+        self, function: Callable[[*Arguments], T], *arguments: *Arguments
+    ) -> T:
         """Call a function whose time grows with the request; for a paced request, in a thread."""
         if self.pacer is None:
             return function(*arguments)

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from dynamo_shop.domain.errors import InvalidArgument
 
@@ -11,8 +10,6 @@ WAIT_MS_MAX = 25_000
 """Raising it makes proxies close idle calls."""
 POLL_S = 1.0
 """Raising it delays changes made by other processes; lowering it adds reads per waiting call."""
-
-T = TypeVar("T")
 
 
 def limit_wait_ms(wait_ms: int, timeout_ms: float) -> float:
@@ -32,7 +29,7 @@ class Waiters:
         for changed in self._waiting.get(key, ()):
             changed.set()
 
-    async def poll(
+    async def poll[T](
         self,
         key: str,
         read: Callable[[], Awaitable[T]],

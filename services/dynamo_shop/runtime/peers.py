@@ -8,7 +8,7 @@ import copy
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 import grpc
 import grpc.aio
@@ -21,8 +21,6 @@ from dynamo_shop.runtime.transport.local_calls import LocalHandlers
 from dynamo_shop.runtime.transport.retries import draw_pauses_ms
 from dynamo_shop.security.credentials import OPERATOR, Credentials, build_host_name
 from dynamo_shop.util.deadline import Deadline
-
-Stub = TypeVar("Stub")
 
 RETRYABLE_CODES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "ABORTED")
 ATTEMPT_TIMEOUT_MS = 5_000
@@ -75,7 +73,7 @@ class Peers:
         """Return a peer's address. The peer need not use gRPC (`smtp`)."""
         return self._others.get(name, self._default)
 
-    def stub(self, name: str, kind: Callable[[grpc.aio.Channel], Stub]) -> Stub:
+    def stub[Stub](self, name: str, kind: Callable[[grpc.aio.Channel], Stub]) -> Stub:
         """Return a stub on the shared channel to the service."""
         if self.missing(name):
             return cast(Stub, _MissingStub(name))

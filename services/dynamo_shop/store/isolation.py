@@ -12,7 +12,7 @@ See design/shop.md#carts-without-a-quorum.
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
-from typing import Any, TypeGuard, TypeVar, cast
+from typing import Any, TypeGuard, cast
 
 from dynamo_client import DeadlineExceeded, OutcomeUnknown, QuorumNotReached, Unavailable
 from dynamo_shop.store.silence import NO_QUORUM, SilenceDetector
@@ -23,8 +23,6 @@ QUORUM_WAIT_MS = 500
 """How long a request waits for a quorum before it settles for one replica. Raising it slows the
 first seconds of a partition; lowering it weakens more requests when nodes are only slow."""
 
-T = TypeVar("T")
-AnyTable = TypeVar("AnyTable")
 
 _CUT_OFF = (
     "this region cannot reach the others, so accounts, stock and orders are unavailable; "
@@ -56,15 +54,15 @@ class Isolation:
     """How the probe failed, while it reaches a node but no quorum within the region."""
     silence: SilenceDetector = field(default_factory=SilenceDetector)
 
-    def guard(self, table: AnyTable) -> AnyTable:
+    def guard[AnyTable](self, table: AnyTable) -> AnyTable:
         """Return the table with methods that raise RegionIsolated while the region is cut off."""
         return cast(AnyTable, _GuardedTable(table, self._check_region))
 
-    def guard_quorum(self, table: AnyTable, default_r: int | None = None) -> AnyTable:
+    def guard_quorum[AnyTable](self, table: AnyTable, default_r: int | None = None) -> AnyTable:
         """Return the table with methods that fail without a quorum, unless R or W is 1."""
         return cast(AnyTable, _GuardedTable(table, self._check_quorum, self.silence, default_r))
 
-    async def run_with_fallback(
+    async def run_with_fallback[T](
         self, request: Callable[[bool, float], Awaitable[T]], timeout_ms: float
     ) -> T:
         """Run `request(use_one_replica, timeout_ms)` with a quorum, or else with one replica.

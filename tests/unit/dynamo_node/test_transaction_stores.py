@@ -182,7 +182,7 @@ async def test_a_node_and_a_client_transact_on_the_same_items(cluster, db):
     for table in tables:
         found = [each.value async for each in table.query_index("by-kind", "counter")]
         assert found == [{"kind": "counter", "count": 10}]
-    await on_node._close()
+    await on_node._engines.close()
 
 
 async def test_the_nodes_run_the_backfill_that_a_client_waits_for(db, monkeypatch):

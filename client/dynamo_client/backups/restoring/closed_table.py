@@ -60,5 +60,5 @@ async def connect_as_restorer(db: Database, restore: Restore) -> AsyncIterator[D
             if peer.link is not None:
                 peer.link.send((RESTORE_ACCESS, restore.token))
         # The nodes' transaction service lacks the token. The grants that closed the tables suffice.
-        restorer.transactions._transport = None
+        restorer.transactions._engines.avoid_nodes()
         yield restorer

@@ -12,6 +12,7 @@ See design/backups.md#restores-close-their-tables.
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from itertools import batched
 from typing import NamedTuple
 
 from dynamo.errors import (
@@ -119,8 +120,7 @@ async def write_items(
         await retry_transient(lambda: table.put(key, value, sort_key=sort_key, condition=condition))
 
     async for batch in batches:
-        for start in range(0, len(batch), CONCURRENT_ROWS):
-            chunk = batch[start : start + CONCURRENT_ROWS]
+        for chunk in batched(batch, CONCURRENT_ROWS, strict=False):
             await run_concurrently(map(write, chunk))
             report(len(chunk))
 

@@ -1,6 +1,7 @@
 """Write the saved values of a table that is not transactional, as new versions."""
 
 from collections.abc import AsyncIterator
+from itertools import batched
 from typing import Any
 
 from dynamo.crdt.documents import list_crdts
@@ -80,8 +81,7 @@ async def copy_values(
         count = len(rows)
         if is_empty and rule in ("siblings", "lww"):
             rows = await _insert_in_batches(db, target, rows, now_ms)
-        for start in range(0, len(rows), CONCURRENT_ROWS):
-            chunk = rows[start : start + CONCURRENT_ROWS]
+        for chunk in batched(rows, CONCURRENT_ROWS, strict=False):
             if writer is None:
                 await run_concurrently(_write_document(db, target, row, now_ms) for row in chunk)
             else:

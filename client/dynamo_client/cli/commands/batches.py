@@ -9,6 +9,7 @@ transactional ones only "if_version": 0.
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from io import DEFAULT_BUFFER_SIZE, BytesIO
+from itertools import batched
 from typing import IO, Annotated, Any
 
 import typer
@@ -127,13 +128,12 @@ async def _get_all(db: Database, table: str, keys: list[str], strict: bool) -> C
     """Read in batches. The exit status is the highest of any item."""
     status, results, lines, notes = DONE, list[dict[str, Any]](), list[str](), list[str]()
     model = await find_model(db, table)
-    for first in range(0, len(keys), BATCH_ITEMS_MAX):
-        names = keys[first : first + BATCH_ITEMS_MAX]
+    for names in batched(keys, BATCH_ITEMS_MAX, strict=False):
         if model is None:
             items: Sequence[Any] = await _open_table(db, table, strict).batch_get(names)
             found = [each if isinstance(each, DynamoError) else _item_json(each) for each in items]
         else:
-            found = await transactional.batch_get(db, model, names)
+            found = await transactional.batch_get(db, model, list(names))
         for key, item in zip(names, found, strict=True):
             report: dict[str, Any] = {"key": key, "sort_key": ""}
             if not isinstance(item, DynamoError):

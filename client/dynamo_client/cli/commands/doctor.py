@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -128,8 +129,8 @@ async def _fetch_recovery_tables(db: Database) -> dict[str, list[str]] | None:
 
     with suppress(DynamoError):
         names = await db.transactions.list_tables() if CATALOG in db.view().by_name else []
-        for start in range(0, len(names), CONCURRENT_ROWS):
-            await run_concurrently(map(read, names[start : start + CONCURRENT_ROWS]))
+        for chunk in batched(names, CONCURRENT_ROWS, strict=False):
+            await run_concurrently(map(read, chunk))
         return found
     return None
 

@@ -5,7 +5,6 @@ currency settings, and a third the shop's profile.
 """
 
 import asyncio
-from typing import TypeVar
 
 from dynamo_client import Conflict, DynamoError, StrongItem
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
@@ -27,8 +26,6 @@ SHARED_READ_S = 0.05
 """How long a read of the profile also serves the currency service. Raising it delays new rates."""
 
 _KEY, _CURRENCIES_KEY, _PROFILE_KEY = "settings", "currencies", "profile"
-
-Versioned = TypeVar("Versioned", CurrencySettings, config_pb2.ShopProfile)
 
 
 class ConfigService(config_pb2_grpc.ConfigServiceServicer):
@@ -142,7 +139,9 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
                 self._flags.apply(values)
                 return _render(StrongItem(values, version))
 
-    async def _load(self, key: str, kind: type[Versioned], timeout_ms: float) -> Versioned:
+    async def _load[Versioned: (CurrencySettings, config_pb2.ShopProfile)](
+        self, key: str, kind: type[Versioned], timeout_ms: float
+    ) -> Versioned:
         return _decode(kind, await self._table.get(key, timeout_ms=timeout_ms))
 
     async def _read_both(self, timeout_ms: float) -> dict[str, StrongItem | DynamoError]:
@@ -155,7 +154,9 @@ class ConfigService(config_pb2_grpc.ConfigServiceServicer):
 
         return await self._both.get(None, read)
 
-    async def _store(self, key: str, message: Versioned, timeout_ms: float) -> Versioned:
+    async def _store[Versioned: (CurrencySettings, config_pb2.ShopProfile)](
+        self, key: str, message: Versioned, timeout_ms: float
+    ) -> Versioned:
         version = message.version if message.HasField("version") else None
         try:
             message.version = await self._table.put(

@@ -4,7 +4,7 @@ import asyncio
 import secrets
 import unicodedata
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from argon2 import PasswordHasher
 from argon2.exceptions import VerifyMismatchError
@@ -26,8 +26,6 @@ HASH_CONCURRENCY, HASHES_WAITING_MAX = 2, 64
 
 _HASHER = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
 """The minimum that OWASP recommends."""
-
-Result = TypeVar("Result")
 
 
 class Passwords:
@@ -64,7 +62,7 @@ class Passwords:
             raise FailedPrecondition("THROTTLED", "too many wrong passwords; retry in a minute")
         return [attempts + 1, now_ms]
 
-    async def _run(self, work: Callable[[], Result]) -> Result:
+    async def _run[Result](self, work: Callable[[], Result]) -> Result:
         if self._waiting >= HASHES_WAITING_MAX:
             raise Busy(f"{HASHES_WAITING_MAX} passwords are being checked; retry later")
         self._waiting += 1

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo_shop.domain.errors import InvalidArgument, PeerFailed
 from dynamo_shop.runtime.peers import RETRYABLE_CODES, call_peer
@@ -15,8 +15,6 @@ CALL_TIMEOUT_MS = 15_000
 STALL_MS = 150_000
 """An import stops after this long without progress. It suffices to shrink a batch to one item."""
 
-T = TypeVar("T")
-
 
 class BatchSizer:
     """Halves the batch size after a transient failure, and raises it slowly after a success."""
@@ -24,7 +22,7 @@ class BatchSizer:
     def __init__(self) -> None:
         self._size = BATCH
 
-    async def run(
+    async def run[T](
         self, items: Sequence[T], action: Callable[[Sequence[T]], Awaitable[object]]
     ) -> None:
         """`action` must be safe to repeat for any of the items. Raises PeerFailed."""

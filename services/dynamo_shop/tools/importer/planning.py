@@ -7,7 +7,7 @@ import unicodedata
 from collections.abc import AsyncIterator, Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from dynamo_protos.shop.catalog_pb2 import Product, StoredProduct
 from dynamo_shop.domain.ids import hash_message, is_id
@@ -54,7 +54,6 @@ _TWIN = (
 _RESTORED = "warning: the product was removed, and this export puts it on sale again"
 _NAMESAKE = "warning: a product with this name and another SKU is in the shop, and stays on sale"
 
-T = TypeVar("T")
 Outcome = Literal["created", "updated", "unchanged", "removed", "unsold", "invalid", "left out"]
 
 
@@ -159,7 +158,7 @@ class Planner:
             await self._check_pool(indexes, name not in self._split_pools)
         return self._plan
 
-    async def _prefetch(self, items: Iterable[tuple[T, str]]) -> AsyncIterator[tuple[T, Origin]]:
+    async def _prefetch[T](self, items: Iterable[tuple[T, str]]) -> AsyncIterator[tuple[T, Origin]]:
         waiting = ((item, self._contents.origins[id]) for item, id in items)
         while batch := list(islice(waiting, BATCH)):
             await self._lookup.prefetch(id for _, each in batch for id in self._list_ids(each))

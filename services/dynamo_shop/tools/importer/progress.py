@@ -2,11 +2,8 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 INTERVAL_S = 3.0
-
-T = TypeVar("T")
 
 
 class Progress:
@@ -20,7 +17,7 @@ class Progress:
             self._shown_s = now_s
             self._show(f"{count:,} of {total:,} {what}" if total else f"{count:,} {what}")
 
-    def track(self, what: str, items: Iterable[T], total: int = 0) -> Iterator[T]:
+    def track[T](self, what: str, items: Iterable[T], total: int = 0) -> Iterator[T]:
         for count, item in enumerate(items, 1):
             yield item
             self.report(what, count, total)

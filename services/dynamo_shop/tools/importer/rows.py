@@ -2,11 +2,8 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from dynamo_shop.tools.importer import cells
-
-T = TypeVar("T")
 
 PARENT_ROW = "parent row"
 """Stands beside field names for what a row's meaning depends on."""
@@ -67,7 +64,7 @@ class Row:
         if units is not None:
             self.cells["stock"] = units
 
-    def parse(self, name: str, parse: Callable[..., T], *arguments: object) -> T | None:
+    def parse[T](self, name: str, parse: Callable[..., T], *arguments: object) -> T | None:
         """Return None for an empty cell. Raises BadRow."""
         try:
             return parse(self.cells[name], *arguments) if name in self.cells else None

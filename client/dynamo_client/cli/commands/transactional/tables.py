@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from itertools import batched
 from typing import Any
 
 from dynamo.config import STRONG_IS_GLOBAL, format_regions
@@ -39,8 +40,8 @@ async def describe_all(db: Database) -> dict[str, Description]:
             found[name] = await _fetch_description(db, name)
 
     names = await db.transactions.list_tables()
-    for first in range(0, len(names), CONCURRENT_TABLES):
-        await asyncio.gather(*map(add, names[first : first + CONCURRENT_TABLES]))
+    for chunk in batched(names, CONCURRENT_TABLES, strict=False):
+        await asyncio.gather(*map(add, chunk))
     return dict(sorted(found.items()))
 
 

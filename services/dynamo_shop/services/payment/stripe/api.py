@@ -5,7 +5,7 @@ import hashlib
 import json
 import secrets
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -15,8 +15,6 @@ from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, InvalidAr
 from dynamo_shop.domain.stripe_settings import StripeSettings
 from dynamo_shop.services.payment.stripe.objects import Event, Problem, Subject
 from dynamo_shop.util.deadline import Deadline
-
-T = TypeVar("T")
 
 API_VERSION = "2025-08-27.basil"
 """Pinned, so that upgrading the library changes no request or response."""
@@ -68,18 +66,18 @@ class StripeApi:
             max_network_retries=0,  # callers retry, and look before they do
         )
 
-    async def get(self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
+    async def get[T](self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
         return await self._send(kind, "get", path, deadline, params)
 
     async def delete(self, path: str, deadline: Deadline) -> None:
         await self._send(object, "delete", path, deadline, {})
 
-    async def post_once(self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
+    async def post_once[T](self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
         """Send a request that must not be applied twice. Its content is its idempotency key."""
         key = hashlib.sha256(json.dumps([path, params], sort_keys=True).encode()).hexdigest()
         return await self._send(kind, "post", path, deadline, params | {"idempotency_key": key})
 
-    async def post(self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
+    async def post[T](self, kind: type[T], path: str, deadline: Deadline, **params: Any) -> T:
         """Send a request that is harmless twice, so that a stored error need not block it."""
         with suppress(_StoredFailure):
             return await self.post_once(kind, path, deadline, **params)
@@ -108,7 +106,7 @@ class StripeApi:
             return True
         return False
 
-    async def _send(
+    async def _send[T](
         self, kind: type[T], method: str, path: str, deadline: Deadline, params: dict[str, Any]
     ) -> T:
         try:

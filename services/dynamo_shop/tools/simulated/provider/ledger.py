@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from dynamo.toolkit.process.files import PRIVATE_FILE, restrict_to_owner
 from dynamo_shop.domain.errors import CannotServe, FailedPrecondition, Indeterminate, ShopError
@@ -37,8 +37,6 @@ _COLUMNS = (
     " result, reason, challenge, at_ms"
 )
 _INSERT = f"INSERT INTO entries ({_COLUMNS}) VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-
-Result = TypeVar("Result")
 
 
 class NumberedEntry(NamedTuple):
@@ -108,7 +106,7 @@ class Ledger:
     async def save_callback_cursor(self, upto: int) -> None:
         await self._submit(partial(self._connection.execute, "UPDATE told SET upto = ?", (upto,)))
 
-    async def _submit(self, action: Callable[[], Result]) -> Result:
+    async def _submit[Result](self, action: Callable[[], Result]) -> Result:
         """Queue `action` and return its result after the commit."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
