@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from math import ceil
 from types import TracebackType
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import Code, DeadlineExceeded, Failure, InvalidRequest, Unavailable, UnknownTable
@@ -83,8 +83,6 @@ from dynamo_client.errors import FORKED, OTHER_LOOP, Closed
 from dynamo_client.merging import Merge, check_merge
 from dynamo_client.strong import StrongTable, strong_outcome
 from dynamo_client.table import InternalTable, Table
-
-T = TypeVar("T")
 
 
 def connect(
@@ -271,10 +269,10 @@ class Database(OpensCommerce):
                 open_cache=self._open_cache,
                 contention=self._operations.contention,
             )
-            self._stack.push_async_callback(self._transactions._close)
+            self._stack.push_async_callback(self._transactions._engines.close)
         return self._transactions
 
-    async def transact(
+    async def transact[T](
         self, fn: Callable[["lazy.Transaction"], Awaitable[T]], *, timeout_ms: float | None = None
     ) -> T:
         """Run `fn` as a serializable transaction; see `Transactions.transact`.
@@ -1172,7 +1170,7 @@ class Database(OpensCommerce):
         for part in router.calls, router.links, router.slow_nodes, self._operations._in_flight:
             part.reset()
         if self._transactions is not None:
-            self._transactions._replace_engine()
+            self._transactions._engines.replace_local()
 
     def _require_router(self) -> Router:
         if self._router is None:
