@@ -28,21 +28,19 @@ class Engines:
         """Whether an administrator has asked for the service too."""
 
     @property
-    def is_authenticated(self) -> bool:
-        """Whether the last choice found that the connection has a user."""
-        return self._transport is not None and self._transport.is_authenticated
+    def user(self) -> str:
+        """The connection's user as of the last choice, or "" without one."""
+        return "" if self._transport is None else self._transport.user
 
     def avoid_nodes(self) -> None:
         """Use the own engine from now on, whatever the user's grants are."""
         self._transport = None
 
-    async def choose(self, *, has_token: bool = False) -> EngineTables | RemoteTables:
-        """Return the tables for the next request. `has_token` is for a write that has one."""
+    async def choose(self) -> EngineTables | RemoteTables:
+        """Return the tables for the next request."""
         if self._transport is None or self._remote is None:
             return self.renew_local()
-        # The user may have become an administrator; only the nodes know its earlier tokens.
-        needs_tokens = has_token and self._remote.has_sent_token
-        if self.uses_nodes or needs_tokens or await self._transport.is_needed():
+        if self.uses_nodes or await self._transport.is_needed():
             return self._remote
         return self.renew_local()
 

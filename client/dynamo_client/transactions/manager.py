@@ -10,6 +10,7 @@ from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import AccessDenied, InvalidRequest, UnknownTable, reraise_interrupt
 from dynamo.model.system_tables import ITEMS_PREFIX, is_internal
 from dynamo.model.transactional_regions import Regions
+from dynamo.security.token_scopes import make_private
 from dynamo.security.transactional import QUALIFIER, list_names, list_readers, qualify
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
@@ -334,7 +335,9 @@ class Transactions:
         if token:
             digests = map(layout.compute_digest, (as_key(token), fingerprint))
             request = CommitRequest(targets, request.updates, *digests)
-        tables = await self._engines.choose(has_token=bool(token))
+        tables = await self._engines.choose()
+        if token and self._engines.user:  # its first attempt may precede a grant of `admin`
+            request = request._replace(alias=make_private(request.token, self._engines.user))
         write = partial(tables.write, request, deadline_ms)
         try:
             results = await self._run_deferred(write, deadline_ms)
@@ -564,7 +567,7 @@ class Transactions:
 
     async def _list_readers(self, table: str) -> bytes:
         """Return who may read the table's log after a drop, as the service does."""
-        if not (self._security and self._engines.is_authenticated):
+        if not (self._security and self._engines.user):
             return b""
         check_name(table)
         names = list_names(table, [table] if await self._renew_store().find_table(table) else [])

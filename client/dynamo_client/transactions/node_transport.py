@@ -33,7 +33,7 @@ class NodeTransport:
         """A connection without TLS has no user."""
         self._router, self.may_be_needed = router, has_tls
         self._is_restricted, self._identified_until_ms = True, 0.0
-        self.is_authenticated = False
+        self.user = ""
         self._identifying = asyncio.Lock()
         self._written: set[NodeId] = set()
 
@@ -152,7 +152,7 @@ class NodeTransport:
             call = DirectCall(calls, peer, WHO_AM_I, POLICY_RESPONSE, now_ms + IDENTITY_TIMEOUT_MS)
             response = await calls.run(call, now_ms, ahead=True)
             if not isinstance(response, Failure):
-                self.is_authenticated = response.result["user"] is not None
+                self.user = response.result["user"] or ""
                 self._is_restricted = _is_restricted(response.result)
                 self._identified_until_ms = now_ms + IDENTITY_MS
                 return

@@ -64,8 +64,8 @@ _NO_ETAG = b"none"
 class Transport(Protocol):
     may_be_needed: bool
     """False if `is_needed` never holds."""
-    is_authenticated: bool
-    """Whether the last `is_needed` found that the connection has a user."""
+    user: str
+    """The connection's user as the last `is_needed` found it, or "" without one."""
 
     async def is_needed(self) -> bool:
         """Return whether to use the service instead of the client's own engine."""
@@ -85,7 +85,7 @@ class _Proposal(NamedTuple):
 class RemoteTables:
     def __init__(self, transport: Transport, clock: Store) -> None:
         self._call, self._clock, self._locks = transport.call, clock, KeyLocks()
-        self._has_written = self.has_sent_token = False
+        self._has_written = False
 
     async def get(self, target: Target, deadline_ms: float) -> Any:
         return decode(await self._fetch(target, deadline_ms))
@@ -263,7 +263,6 @@ class RemoteTables:
     ) -> RemoteCommit:
         async def write(request: requests.Write) -> Outcome:
             self._has_written = True
-            self.has_sent_token |= bool(token)
             outcome: Outcome = await self._call(request, Outcome, deadline_ms)
             return outcome
 

@@ -214,7 +214,8 @@ async def test_a_token_applies_once_across_changes_of_grants(
         assert await db.transactions.write(add, token="shared") is None
         assert await db.transactions.write(add, token="last")
         await security.grant("alice", "admin", "*")
-        db.transactions._engines._transport._identified_until_ms = 0
+    async with cluster.connect(key) as db:
+        add = [Action(db.transactions.table(name), "k", lambda n: (n or 0) + 1) for name in tables]
         assert await db.transactions.write(add, token="last") is None
     assert await root.table("a").get("k") == 3
 

@@ -41,7 +41,7 @@ class Administrator:
 class EncodingTransport:
     """Passes requests and replies to a service on the host's engine, in their wire format."""
 
-    is_authenticated, may_be_needed = False, True
+    user, may_be_needed = "", True
 
     def __init__(self, host: Transactions) -> None:
         self._host, self._service = (
