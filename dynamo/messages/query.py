@@ -120,7 +120,7 @@ class QueryResponse(NamedTuple):
     upto: ItemKey
     stamp: Stamp
     expiries: Expiries | None = None
-    """None from a node before protocol 12."""
+    """None if the page reports none."""
 
 
 QUERY_RESPONSE = declare(QueryResponse, 71, check=check_query_response, absent=(None,))

@@ -99,7 +99,7 @@ def declare(
         permission: What a client needs to send it. Without one, authorization refuses everybody.
         epoch_check: Whether to refuse it from a sender that has not seen the latest joint epoch.
         recovery: How to treat it after disk loss (`dynamo.kernel.recovery_guard`).
-        absent: The values of the last fields in a message from a release that lacks them.
+        absent: The values of the last fields, which a sender may omit.
         takes_timeout: Whether a client may append the ms that it will wait.
             Only the check on arrival sees them (`dynamo.coordination.deadlines`).
         expires: Whether a client appends the ms within which the request must arrive. Set it

@@ -174,9 +174,10 @@ class QuorumRead:
 
     def merged(self, rule: ConflictRule, window: RetryWindow) -> MergedRead:
         """Merge the responses so far, of which a partial read may have none. Raises CorruptData."""
-        answers = self.answers
-        first = answers[0][1] if answers else None
-        for _, data in answers:
+        if not self.answers:
+            return MergedRead(EMPTY_RECORD, ())
+        (_, first), *others = self.answers
+        for _, data in others:
             if data != first:
                 return self._merge_divergent(rule, window)
         return MergedRead(EMPTY_RECORD if first is None else decode_record(first), ())

@@ -95,12 +95,6 @@ def test_n_is_limited_by_the_nodes_and_not_by_their_workers():
     assert cluster.admin(N1, "leave", N3).verdict == "refused"
 
 
-def test_workers_wait_for_the_upgrade_to_be_finalized():
-    response = MembershipCluster(old_release=(N3,)).admin(N1, "workers", N1, 2)
-    assert response.verdict == "refused"
-    assert "finalize" in response.text
-
-
 def test_a_refusal_to_finalize_names_a_stopped_node_once():
     cluster = MembershipCluster()
     set_workers(cluster, N2, 3)

@@ -1,7 +1,7 @@
 """Writes that race with a new epoch are not acknowledged through fallback nodes."""
 
 import pytest
-from clusters.membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster, is_ring_error
+from clusters.membership_cluster import KEYS, N1, N2, N3, N4, MembershipCluster
 
 from dynamo.messages.events import Received
 from dynamo.messages.kv import PUT_RESPONSE, REPLICA_REFUSED, ReplicaPut
@@ -9,9 +9,9 @@ from dynamo.ports import BEHIND, UNKNOWN_TABLE
 from dynamo.ring.hashing import partition_of, token_of
 
 
-def put_to_new_table(lagging, old_release=()):
+def put_to_new_table(lagging):
     """Send n1 a write, owned by n1 to n3, that reaches `lagging` before the table's epoch does."""
-    cluster = MembershipCluster(5, partitions=32, old_release=old_release)
+    cluster = MembershipCluster(5, partitions=32)
     for node in lagging:
         cluster.hold(node)
     assert cluster.admin(N1, "create table", "new", {"n": 3, "r": 2, "w": 2}).verdict == "won"
@@ -35,15 +35,6 @@ def test_revision_reaches_the_owners_before_a_write_to_its_table():
     cluster, put = put_to_new_table(lagging=(N2, N3))
     assert cluster.answers[put.id].kind == PUT_RESPONSE
     assert cluster.stores[N2].get(cluster.place(put.key, put.table)[1]) is not None
-
-
-def test_write_to_a_new_table_is_retried_if_the_owners_lag():
-    cluster, put = put_to_new_table(lagging=(N2, N3), old_release=(N4,))
-    assert is_ring_error(cluster.answers[put.id], unknown=True)
-    assert cluster.ask(N1, put._replace(id=cluster.next_id())).kind == PUT_RESPONSE
-    cluster.stop(N1)
-    get = cluster.get_message(put.key)._replace(table=put.table)
-    assert cluster.ask(N2, get).payloads == (b"value",)
 
 
 @pytest.mark.parametrize("cause", [BEHIND, UNKNOWN_TABLE])
