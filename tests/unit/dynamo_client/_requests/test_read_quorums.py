@@ -206,8 +206,8 @@ async def test_a_scan_does_not_get_the_expiry_from_before_a_touch(change: Situat
         cluster.settle()
         async with connect(cluster.seeds) as reader:
             await linked(reader)
-            entries = [entry async for entry in reader.strong("ledger").scan()]
-            assert [entry.expires_at for entry in entries] == [None] * len(keys)
+            entries = {each.key.decode(): each async for each in reader.strong("ledger").scan()}
+            assert [entries[key].expires_at for key in keys] == [None] * len(keys)
 
 
 @pytest.mark.rotating(2)
