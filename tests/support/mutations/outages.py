@@ -36,6 +36,7 @@ MUTATIONS = {
         Mutation(
             "Empty fallback nodes outvote it.",
             ((SloppyRead, "_awaits_answer", _awaits_only_prompt_nodes),),
+            seed=2,
         ),
         ("dead", "c1", "dead", "hidden", "c1"),
         "reported a reachable owner's value as missing",
