@@ -92,14 +92,7 @@ def _render_metrics() -> str:
             (f"`{spec.full_name}`", spec.type, ", ".join(spec.labels), spec.help) for spec in specs
         ]
         text += f"\n## {heading}\n\n{_format_table(('Name', 'Type', 'Labels', 'Meaning'), rows)}"
-    renamed = [
-        (f"`{spec.as_deprecated().full_name}`", f"`{spec.full_name}`")
-        for specs in CATALOG.values()
-        for spec in specs
-        if spec.old_name
-    ]
-    text += "\n## Deprecated names\n\nThese are still exported, with the same values.\n\n"
-    return text + _format_table(("Deprecated", "Use"), renamed)
+    return text
 
 
 RENDERERS = {"configuration.md": _render_configuration, "metrics.md": _render_metrics}

@@ -10,6 +10,25 @@ from pathlib import Path
 Snapshot = dict[str, list[str]]
 
 REQUIRES = "requires "
+WITHDRAWN_METRICS = {
+    f"metric dynamo_{name}"
+    for name in (
+        "changes_left",
+        "coordinated_away",
+        "too_late",
+        "mended_share",
+        "mended_alarm",
+        "exchanges",
+        "exchange_bytes",
+        "trees_growing",
+        "strays_dropped",
+        "members_silent",
+        "members_unsteady",
+        "refusing",
+        "link_journey_seconds",
+    )
+}
+"""The changelog withdraws these, with an upgrade step."""
 
 
 def find_breaks(released: Snapshot, current: Snapshot) -> list[str]:
@@ -26,7 +45,9 @@ def find_breaks(released: Snapshot, current: Snapshot) -> list[str]:
 
 
 def assert_compatible(file: Path, current: Snapshot) -> None:
-    breaks = find_breaks(json.loads(file.read_text()), current)
+    released = json.loads(file.read_text())
+    kept = {name: facts for name, facts in released.items() if name not in WITHDRAWN_METRICS}
+    breaks = find_breaks(kept, current)
     assert not breaks, "\n".join([f"incompatible with release {file.parent.name}:", *breaks])
 
 

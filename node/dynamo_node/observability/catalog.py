@@ -1,6 +1,6 @@
 """Every metric that a node exports. The tables of docs/reference/metrics.md are generated from it.
 
-Names and labels are public: a renamed metric keeps its `old_name`.
+Names and labels are public.
 """
 
 from typing import Literal, NamedTuple
@@ -15,16 +15,11 @@ class MetricSpec(NamedTuple):
     labels: tuple[str, ...] = ()
     source: str = ""
     """The attribute of `Metrics`, `NodeState` or `EngineState` to read, if it is not `name`."""
-    old_name: str = ""
 
     @property
     def full_name(self) -> str:
         """The name as Prometheus shows it."""
         return f"dynamo_{self.name}_total" if self.type == "counter" else f"dynamo_{self.name}"
-
-    def as_deprecated(self) -> MetricSpec:
-        """Return the same metric under its old name."""
-        return self._replace(name=self.old_name, help=f"Deprecated: use {self.full_name}.")
 
 
 CATALOG: dict[str, list[MetricSpec]] = {
@@ -47,7 +42,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "histogram",
             "change_stream_lag_writes",
             "Writes by which a consumer still lagged after each response.",
-            old_name="changes_left",
         ),
         MetricSpec(
             "counter", "hedges", "Reads sent to an extra replica because the first were slow."
@@ -87,7 +81,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "fallback_coordinations",
             "Puts coordinated by this non-owner because no owner was reachable.",
-            old_name="coordinated_away",
         ),
         MetricSpec("counter", "too_many_siblings", "Puts rejected at the sibling limit."),
         MetricSpec(
@@ -101,7 +94,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "deadline_exceeded",
             "Operations rejected because they arrived after their deadline.",
-            old_name="too_late",
         ),
         MetricSpec(
             "counter",
@@ -131,13 +123,11 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "gauge",
             "repair_ratio",
             "Hints, read repairs and anti-entropy repairs per record served, over the last minute.",
-            old_name="mended_share",
         ),
         MetricSpec(
             "gauge",
             "repair_alarm",
             "1 while the repair ratio exceeds 0.001 with at least 10 repairs.",
-            old_name="mended_alarm",
         ),
         MetricSpec("gauge", "partitions", "Partitions that this node owns."),
         MetricSpec("gauge", "partitions_missing", "Owned partitions still being rebuilt."),
@@ -148,14 +138,12 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "anti_entropy_rounds",
             "Anti-entropy rounds that this node started and completed.",
             source="exchanges",
-            old_name="exchanges",
         ),
         MetricSpec(
             "counter",
             "anti_entropy_bytes",
             "Record bytes transferred by anti-entropy.",
             source="exchange_bytes",
-            old_name="exchange_bytes",
         ),
         MetricSpec("counter", "keys_compared", "Keys compared in differing Merkle leaves."),
         MetricSpec("counter", "keys_repaired", "Records pulled or pushed by anti-entropy."),
@@ -164,7 +152,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "merkle_trees_pending",
             "Partitions whose Merkle trees have not been built since startup.",
             source="trees_growing",
-            old_name="trees_growing",
         ),
         MetricSpec(
             "gauge",
@@ -203,7 +190,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "counter",
             "unowned_records_dropped",
             "Records of formerly owned partitions, dropped once a current owner had them.",
-            old_name="strays_dropped",
         ),
         MetricSpec(
             "gauge",
@@ -310,13 +296,11 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "gauge",
             "members_unreachable",
             "Peers that do not respond to this node.",
-            old_name="members_silent",
         ),
         MetricSpec(
             "gauge",
             "members_flapping",
             "Peers that respond but are tried last because they flap.",
-            old_name="members_unsteady",
         ),
     ],
     "Continuous backup": [
@@ -384,7 +368,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "writes_blocked",
             "1 while puts are rejected because the memtable or disk is full.",
             source="refusing",
-            old_name="refusing",
         ),
         MetricSpec("counter", "cold_reads", "Messages parked until their records were cached."),
         MetricSpec("counter", "corrupt_records", "Corrupt records found on this node's disk."),
@@ -432,7 +415,6 @@ CATALOG: dict[str, list[MetricSpec]] = {
             "link_transit_seconds",
             "One-way transit time of the peer's frames, sampled on one read in four.",
             labels=("peer",),
-            old_name="link_journey_seconds",
         ),
         MetricSpec(
             "counter",

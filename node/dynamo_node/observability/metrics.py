@@ -123,7 +123,7 @@ class MetricSources(NamedTuple):
 
 
 class NodeCollector(Collector):
-    """Collects every metric in the catalog, also under its deprecated name."""
+    """Collects every metric in the catalog."""
 
     def __init__(self, metrics: Metrics, sources: MetricSources) -> None:
         self._metrics = metrics
@@ -138,8 +138,6 @@ class NodeCollector(Collector):
                 key = spec.source or spec.name
                 value = values[key] if key in values else getattr(self._metrics, key)
                 yield _build_family(spec, value)
-                if spec.old_name:
-                    yield _build_family(spec.as_deprecated(), value)
 
     def _read_values(self) -> dict[str, Any]:
         """Return everything that is not an attribute of `Metrics`.

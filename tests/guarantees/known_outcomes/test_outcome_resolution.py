@@ -207,6 +207,10 @@ async def test_resumed_coordinator_rejects_expired_writes(
         await writes.assert_stable(db)
         assert outcomes == {"not applied": len(writes.unknown)}
         found = await until_metrics(
-            cluster.port, lambda found: found["dynamo_too_late_total"] > 0, "n1 refuses them"
+            cluster.port,
+            lambda found: found["dynamo_deadline_exceeded_total"] > 0,
+            "n1 refuses them",
         )
-        print(f"{len(writes.unknown)} unknown, {found['dynamo_too_late_total']:.0f} came too late")
+        print(
+            f"{len(writes.unknown)} unknown, {found['dynamo_deadline_exceeded_total']:.0f} came too late"
+        )

@@ -40,7 +40,7 @@ async def exchanged(cluster: ClusterProcess) -> float:
     """Return the total bytes of records that anti-entropy has transferred."""
     names = range(len(cluster.names))
     found = [await metrics(cluster.port + i) for i in names]
-    return sum(figures["dynamo_exchange_bytes_total"] for figures in found)
+    return sum(figures["dynamo_anti_entropy_bytes_total"] for figures in found)
 
 
 @pytest.mark.long

@@ -112,7 +112,7 @@ async def test_three_of_five_killed(tmp_path: Path) -> None:
             await db.table("cart").put(key, key)
         for key in written:
             assert (await db.table("cart").get(key)).values == [key]
-        away = [(await metrics(port))["dynamo_coordinated_away_total"] for port in left]
+        away = [(await metrics(port))["dynamo_fallback_coordinations_total"] for port in left]
         lost = [key for key in written if not _has_owner(db, key, "n4", "n5")]
         assert sum(away) >= len(lost) > 5
         await cluster.run_by_hand("n1", "n2", "n3")

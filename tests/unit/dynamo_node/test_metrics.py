@@ -84,7 +84,7 @@ def test_states_are_read_at_the_time_of_the_scrape() -> None:
     del states[0]
     assert b"dynamo_partitions_missing 4.0" in generate_latest(registry)
     seen = scraped(Metrics(), sources)
-    assert (seen["dynamo_memory_table_bytes",], seen["dynamo_refusing",]) == (5, 1)
+    assert (seen["dynamo_memory_table_bytes",], seen["dynamo_writes_blocked",]) == (5, 1)
     assert (seen["dynamo_checkpoints_total",], seen["dynamo_checkpoint_seconds_total",]) == (2, 1.5)
 
 
@@ -107,7 +107,7 @@ def test_transit_times_are_per_peer_in_seconds() -> None:
         key[1]: value for key, value in seen.items() if key[0].endswith("journey_seconds_bucket")
     }
     assert (buckets["5e-05"], buckets["0.07"], buckets["0.08"], buckets["+Inf"]) == (1, 1, 2, 2)
-    assert seen["dynamo_link_journey_seconds_sum", "n2"] == pytest.approx(0.07504)
+    assert seen["dynamo_link_transit_seconds_sum", "n2"] == pytest.approx(0.07504)
 
 
 def test_member_states_and_flapping() -> None:
@@ -124,16 +124,7 @@ def test_member_states_and_flapping() -> None:
         ("n3", "dead"),
         ("n4", "suspect"),
     }
-    assert (seen["dynamo_members_silent",], seen["dynamo_members_unsteady",]) == (1, 1)
-
-
-def test_renamed_metrics_keep_their_old_names() -> None:
-    metrics = Metrics()
-    metrics.unowned_records_dropped = 4
-    text = generate_latest(build_registry(metrics, MetricSources())).decode()
-    assert "dynamo_unowned_records_dropped_total 4.0" in text
-    assert "dynamo_strays_dropped_total 4.0" in text
-    assert "# HELP dynamo_mended_share Deprecated: use dynamo_repair_ratio." in text
+    assert (seen["dynamo_members_unreachable",], seen["dynamo_members_flapping",]) == (1, 1)
 
 
 def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
