@@ -211,6 +211,4 @@ async def test_resumed_coordinator_rejects_expired_writes(
             lambda found: found["dynamo_deadline_exceeded_total"] > 0,
             "n1 refuses them",
         )
-        print(
-            f"{len(writes.unknown)} unknown, {found['dynamo_deadline_exceeded_total']:.0f} came too late"
-        )
+        print(f"{len(writes.unknown)} unknown, {found['dynamo_deadline_exceeded_total']:.0f} late")
