@@ -935,6 +935,8 @@ OTHER_LIMITS: dict[str, str] = {
     **SHOP_DATA_OTHER_LIMITS,
     **SHOP_FULFILMENT_OTHER_LIMITS,
     "dynamo.repair.passes.puller:Puller.requests_max": "concurrency of a pass; its tasks wait",
+    "dynamo.repair.passes.puller:Puller.tasks_max": "it is TASKS_MAX",
+    "dynamo.repair.passes.local:LocalPuller.tasks_max": "a local pass runs one task at a time",
     **SHOP_CATALOG_OTHER_LIMITS,
 }
 """Names ending in `max` that do not limit a growing resource."""
