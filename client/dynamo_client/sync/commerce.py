@@ -84,6 +84,9 @@ class Carts(_Wrapper[asynchronous_carts.Carts]):
     def merge(self, id: str, *, into: str) -> Cart:
         """Move a guest's lines to another cart, and return that. After an error, repeat the call.
 
+        With regions, this waits about a second for the changes that were made in the others, and
+        raises Unavailable while one of them is cut off.
+
         `id`: the id of the cart to empty.
         `into`: the id of the cart that gains its lines.
         """
