@@ -20,7 +20,6 @@ from fakes.cluster import FakeCluster, fake_cluster, reply, silent
 from dynamo.codecs.json_view import format_value
 from dynamo.errors import InvalidRequest, Unavailable
 from dynamo.messages.kv import REPLICA_GET, REPLICA_REFUSED
-from dynamo.messages.query import collect_expiries
 from dynamo.messages.strong import ACCEPTOR_STATE_REQUEST
 from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.process.files import UNSYNCED_BYTES
@@ -188,58 +187,37 @@ async def test_expired_rows_are_skipped_unless_ttl_is_ignored(db: Database, file
     assert (await db.table("cart").get("k")).value == 1
 
 
-def omit_expiries_from_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As from a node before protocol 12."""
-    monkeypatch.setattr(
-        "dynamo.operations.wide_scans.collect_expiries",
-        lambda page: collect_expiries(page._replace(expiries=None)),
-    )
-
-
 @pytest.mark.parametrize("name", ["cart", "session", "ledger", "document"])
-async def test_an_item_is_read_again_only_if_its_page_lacks_the_expiry(
-    cluster: FakeCluster, db: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+async def test_an_item_with_one_value_is_not_read_again(
+    cluster: FakeCluster, db: Database, file: Path, name: str
 ) -> None:
     for key, ttl in ("a", "1h"), ("b", None), ("c", "never"):
         if name == "document":
             await db.table(name).counter(key, ttl=ttl).add(1)
         else:
             await (db.strong if db.is_strong(name) else db.table)(name).put(key, 1, ttl=ttl)
-
-    async def count_reads(file: Path) -> int:
-        for node in cluster.nodes.values():
-            node.asked.clear()
-        assert await export_table(db, name, file) == 3
-        kinds = REPLICA_GET, ACCEPTOR_STATE_REQUEST
-        return sum(len(node.requests(kind)) for node in cluster.nodes.values() for kind in kinds)
-
-    assert await count_reads(tmp_path / "paged") == 0
-    omit_expiries_from_pages(monkeypatch)
-    assert await count_reads(tmp_path / "read") >= 3
-    assert (tmp_path / "paged").read_bytes() == (tmp_path / "read").read_bytes()
-
-
-@pytest.mark.parametrize(
-    ("name", "kind"), [("cart", REPLICA_GET), ("ledger", ACCEPTOR_STATE_REQUEST)]
-)
-async def test_no_item_is_exported_without_its_expiry(
-    cluster: FakeCluster,
-    db: Database,
-    file: Path,
-    name: str,
-    kind: int,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    omit_expiries_from_pages(monkeypatch)
-    await import_table(db, name, write(file, {"key": "k", "value": 1, "ttl": "1h"}))
     for node in cluster.nodes.values():
-        node.rule(kind, reply(REPLICA_REFUSED, "rebuilding"))
+        node.asked.clear()
+    assert await export_table(db, name, file) == 3
+    kinds = REPLICA_GET, ACCEPTOR_STATE_REQUEST
+    assert not any(node.requests(kind) for node in cluster.nodes.values() for kind in kinds)
+
+
+async def test_no_sibling_is_exported_without_its_expiry(
+    cluster: FakeCluster, db: Database, tmp_path: Path
+) -> None:
+    file = tmp_path / "out"
+    for value in 1, 2:
+        await db.table("cart").put("k", value, ttl="1h")
+    for node in cluster.nodes.values():
+        node.rule(REPLICA_GET, reply(REPLICA_REFUSED, "rebuilding"))
     with pytest.raises(Unavailable, match="expiry could not be read"):
-        await export_table(db, name, file.with_name("out"))
-    assert not file.with_name("out").exists()
-    monkeypatch.undo()
-    assert await export_table(db, name, file.with_name("out"), resume=True) == 1
-    assert read_expiries(file.with_name("out"))[1] != NEVER
+        await export_table(db, "cart", file)
+    assert not file.exists()
+    for node in cluster.nodes.values():
+        node.clear()
+    assert await export_table(db, "cart", file, resume=True) == 1
+    assert NEVER not in read_expiries(file).values()
 
 
 @pytest.mark.parametrize("text", ["=1+1", "@x", "-1", "\t=1", "007", "1E5", "SEPT2", "true", "'a"])
