@@ -8,6 +8,7 @@ See design/clients.md#mappings-and-the-django-cache.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from datetime import datetime
+from itertools import batched
 from typing import Any, Generic, overload
 
 from dynamo.codecs.codec import MaybeV, V
@@ -359,8 +360,7 @@ async def start_item_scan(table: StrongTable) -> tuple[Codec, StrongEntries[byte
 def _split_keys(table: StrongTable, keys: list[str]) -> Iterator[list[str]]:
     """Yield batches of the keys that can exist."""
     storable = [key for key in keys if not table._operations.is_impossible_key(key)]
-    for start in range(0, len(storable), BATCH_ITEMS):
-        yield storable[start : start + BATCH_ITEMS]
+    yield from map(list, batched(storable, BATCH_ITEMS, strict=False))
 
 
 def _check_new_ttl(ttl: Duration) -> None:

@@ -12,7 +12,7 @@ See design/transactions.md#protecting-tables.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -60,7 +60,6 @@ Write: TypeAlias = StrongPut | StrongIncrement | StrongPop | StrongExpire | Stro
 _Request: TypeAlias = AdminRequest | Write
 _Judge = Callable[[str, bytes | None], str]
 """Takes a transactional table's name and entry, and returns why the request is refused, or ""."""
-_Response = TypeVar("_Response")
 
 
 class _Entry(Struct):
@@ -222,7 +221,9 @@ class TableProtection(Exchanges):
         )
         return name, (yield from self._read(get, StrongResponse)).payload
 
-    def _read(self, request: QueryKeys | StrongGet, kind: type[_Response]) -> Steps[_Response]:
+    def _read[Response](
+        self, request: QueryKeys | StrongGet, kind: type[Response]
+    ) -> Steps[Response]:
         yield Pause(0.0)  # Local responses come at once, and a scan would nest them deeply.
         yield (ask := Ask([Send(self._state.me, request)], READ_MS))
         if ask.pending or not isinstance(response := ask.replies[0].message, kind):

@@ -3,9 +3,6 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Capacity:
@@ -15,7 +12,7 @@ class Capacity:
         self._size = self._free = items
         self._waiting: OrderedDict[asyncio.Future[None], int] = OrderedDict()
 
-    async def run(
+    async def run[T](
         self, items: int, request: Callable[[int], Awaitable[T]], left_ms: Callable[[], int]
     ) -> T:
         """Call `request` with the remaining ms once there is room for `items`.

@@ -15,7 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 import mmh3
 import msgpack
@@ -40,8 +40,6 @@ POSITIONS_MAX = 10_000
 """Items whose position a stream keeps between polls. Raising it: about 300 bytes each; lowering
 it: more repeats."""
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 10.0, 500.0
-
-T = TypeVar("T")
 
 
 class PendingRead(NamedTuple):
@@ -203,7 +201,7 @@ class ChangeStream[Position]:
         rest = scan.behind(page.upto)
         self._backfill = None if rest is None else backfill._replace(scan=rest)
 
-    async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """The time counts from the first failure, whose cause may be a pause of this process."""
         deadline_ms: float | None = None
         backoff = Backoff(BACKOFF_MS_MIN, BACKOFF_MS_MAX)

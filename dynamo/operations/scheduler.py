@@ -3,11 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Iterable
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from dynamo.toolkit.process.real_time import choose_clock
-
-T = TypeVar("T")
 
 
 class Scheduler(Protocol):
@@ -19,7 +17,7 @@ class Scheduler(Protocol):
     async def back_off(self, pause_ms: float) -> None:
         """Sleep for a random time between half of `pause_ms` and all of it."""
 
-    async def gather(self, calls: Iterable[Awaitable[T]]) -> list[T]:
+    async def gather[T](self, calls: Iterable[Awaitable[T]]) -> list[T]:
         """Run every call to completion; return the results in order or raise the first error."""
 
 
@@ -37,7 +35,7 @@ class AsyncioScheduler(Scheduler):
         """Sleep with jitter."""
         await asyncio.sleep(self._jitter.uniform(0.5, 1.0) * pause_ms / 1000)
 
-    async def gather(self, calls: Iterable[Awaitable[T]]) -> list[T]:
+    async def gather[T](self, calls: Iterable[Awaitable[T]]) -> list[T]:
         """Run the calls as concurrent tasks."""
         results: list[T] = []
         for result in await asyncio.gather(*calls, return_exceptions=True):

@@ -7,7 +7,7 @@ revoked key or grant. `removals` deals with the additions that a removal has not
 
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -86,7 +86,6 @@ Fact: TypeAlias = (
 )
 Dot: TypeAlias = tuple[str, int]
 Version: TypeAlias = Mapping[str, int]
-FactT = TypeVar("FactT", bound=_Fact)
 
 _decode = msgspec.msgpack.Decoder(tuple[dict[str, int], list[tuple[Dot, Fact]]]).decode
 
@@ -97,7 +96,7 @@ class Policy:
     def __init__(self, version: Version, facts: Mapping[Dot, Fact]) -> None:
         self.version, self.facts = version, facts
 
-    def find(self, fact_type: type[FactT]) -> list[FactT]:
+    def find[FactT: _Fact](self, fact_type: type[FactT]) -> list[FactT]:
         """Return the distinct facts of one type."""
         return [fact for fact in dict.fromkeys(self.facts.values()) if isinstance(fact, fact_type)]
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo.encryption.keyring import Keyring
 from dynamo.errors import InvalidRequest
@@ -22,9 +22,8 @@ from dynamo_client.database import Database
 
 BATCH_BYTES = 2 << 20
 
-T = TypeVar("T")
 ReadRecords = Callable[[], Iterator[Row]]
-ShareJob = Callable[[Database, "Source", Report], Awaitable[T]]
+type ShareJob[T] = Callable[[Database, "Source", Report], Awaitable[T]]
 ChooseProcesses = Callable[[int], int]
 """Returns the number of processes for so many bytes of records."""
 
@@ -40,7 +39,9 @@ class Source(NamedTuple):
     shares: Sequence[ReadRecords] = ()
     """For several processes: picklable readers of separate partitions, which cover all records."""
 
-    async def run(self, db: Database, job: ShareJob[T], report: Report = lambda _: None) -> list[T]:
+    async def run[T](
+        self, db: Database, job: ShareJob[T], report: Report = lambda _: None
+    ) -> list[T]:
         """Run a picklable job on each share; with one process, on all records in this one."""
         readers = self.shares if self.processes > 1 else [self.read_records]
         shares = [Source(self.manifest, read) for read in readers]

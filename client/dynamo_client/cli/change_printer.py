@@ -2,19 +2,17 @@
 
 from collections.abc import Callable
 from itertools import count
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from dynamo.toolkit.terminal.output_thread import drain_output
 from dynamo_client.cli.output import format_context, print_line, print_text
 from dynamo_client.errors import LeaseLost
 from dynamo_client.streams.group import Group
 
-T_co = TypeVar("T_co", covariant=True)
-
 LEASE_LOST = "the output was blocked for so long that another consumer repeats some changes"
 
 
-class ChangeStream(Protocol[T_co]):
+class ChangeStream[T](Protocol):
     @property
     def ready(self) -> bool:
         """Whether a change is buffered."""
@@ -23,7 +21,7 @@ class ChangeStream(Protocol[T_co]):
     def cursor(self) -> bytes | None:
         """The position after the changes taken."""
 
-    async def __anext__(self) -> T_co:
+    async def __anext__(self) -> T:
         """Wait for the next change."""
 
 

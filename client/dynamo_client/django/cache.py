@@ -20,7 +20,7 @@ from functools import lru_cache
 from itertools import count
 from math import inf
 from pathlib import PurePath
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
@@ -42,8 +42,6 @@ from dynamo_client.codecs import decode_value
 from dynamo_client.django.outages import CircuitBreaker
 from dynamo_client.django.tables import CACHED_LOCATIONS, clamp_ttl, get_client, hash_key
 from dynamo_client.sync import Client, Codec, IgnoredSetting, NotFound, TableMapping
-
-T = TypeVar("T")
 
 DEFAULT_TABLE = "django_cache"
 OPTIONS = ("IGNORE_EXCEPTIONS", "TABLE")
@@ -170,7 +168,7 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
         return await sync_to_async(self.incr)(key, delta, version)
 
-    def _call(self, operation: Callable[..., T], *arguments: Any) -> T | None:
+    def _call[T](self, operation: Callable[..., T], *arguments: Any) -> T | None:
         """Call an operation with the mapping and the cluster time, on which all workers agree.
 
         Return None if `IGNORE_EXCEPTIONS` hides a failure.

@@ -8,7 +8,7 @@ async for change in changes:
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from dynamo.codecs.codec import V
 from dynamo.messages.query import PageItem, QueryResponse
@@ -26,8 +26,6 @@ from dynamo_client.item import Entry
 from dynamo_client.merging import Decode, MergingDecoder
 from dynamo_client.streams.waiting import ChangeSource
 
-T = TypeVar("T", bound=Entry)
-
 
 class Change(Entry[V]):
     """An item after a write. A deleted item has no values."""
@@ -40,7 +38,7 @@ class Change(Entry[V]):
         return digest_context(self.context).hex()
 
 
-class ChangeIterator(ChangeSource[T]):
+class ChangeIterator[T: Entry](ChangeSource[T]):
     """An endless asynchronous iterator for one consumer. It can be resumed after an error."""
 
     _change_type: type[T]

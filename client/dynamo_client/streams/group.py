@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Protocol, TypedDict, TypeVar
+from typing import Any, Protocol, TypedDict
 from uuid import uuid4
 
 from dynamo.errors import CursorTooOld, DynamoError, InvalidRequest, Unavailable
@@ -50,8 +50,6 @@ HEARTBEAT_TIMEOUT_MS_MIN = 1000.0
 RETRY_MS = 30_000.0
 """Iteration raises Unavailable once heartbeats have failed for this long."""
 
-T_co = TypeVar("T_co", covariant=True)
-
 
 @dataclass(frozen=True, slots=True)
 class SliceFilter:
@@ -64,10 +62,10 @@ class SliceFilter:
         return partition_of_key(key) % self.slices == self.index
 
 
-class Stream(Protocol[T_co]):
+class Stream[T](Protocol):
     """The part of `ChangeIterator` that a group uses."""
 
-    def only(self, wanted: SliceFilter) -> Stream[T_co]:
+    def only(self, wanted: SliceFilter) -> Stream[T]:
         """Skip the items that the filter rejects."""
 
     async def begin(self) -> None:
@@ -88,7 +86,7 @@ class Stream(Protocol[T_co]):
     async def more(self) -> None:
         """Wait until a change is buffered."""
 
-    def take(self) -> T_co:
+    def take(self) -> T:
         """Return the next buffered change."""
 
 
@@ -109,10 +107,10 @@ class Leases(Protocol):
         """Read, modify and write an item atomically."""
 
 
-class Watch(Protocol[T_co]):
+class Watch[T](Protocol):
     """A table's `watch` method."""
 
-    def __call__(self, cursor: bytes | None = None, *, existing: bool = False) -> Stream[T_co]:
+    def __call__(self, cursor: bytes | None = None, *, existing: bool = False) -> Stream[T]:
         """Open a stream after the cursor, or one that starts with the existing items."""
 
 

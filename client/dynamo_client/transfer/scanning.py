@@ -2,42 +2,41 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import Protocol, TypeVar
+from itertools import batched
+from typing import Protocol
 
 from dynamo_client.transfer.progress import CONCURRENT_ROWS, read_ahead
-
-T_co = TypeVar("T_co", covariant=True)
 
 PAGES_AHEAD = 2
 """Raising it: more memory."""
 
 
-class Scan(Protocol[T_co]):
+class Scan[T](Protocol):
     @property
     def ready(self) -> bool:
         """Whether an item is buffered."""
 
-    def take(self) -> T_co:
+    def take(self) -> T:
         """Return the next buffered item."""
 
 
 @asynccontextmanager
-async def scan_in_batches[T_co](
-    scan: Scan[T_co], fetch: Callable[[], Awaitable[bool]]
-) -> AsyncIterator[AsyncIterator[list[T_co]]]:
+async def scan_in_batches[T](
+    scan: Scan[T], fetch: Callable[[], Awaitable[bool]]
+) -> AsyncIterator[AsyncIterator[list[T]]]:
     """`fetch` buffers the scan's next page, and returns False at its end."""
 
-    async def read_pages() -> AsyncIterator[list[T_co]]:
+    async def read_pages() -> AsyncIterator[list[T]]:
         while await fetch():
             page = []
             while scan.ready:
                 page.append(scan.take())
             yield page
 
-    async def split(pages: AsyncIterator[list[T_co]]) -> AsyncIterator[list[T_co]]:
+    async def split(pages: AsyncIterator[list[T]]) -> AsyncIterator[list[T]]:
         async for page in pages:
-            for first in range(0, len(page), CONCURRENT_ROWS):
-                yield page[first : first + CONCURRENT_ROWS]
+            for rows in batched(page, CONCURRENT_ROWS, strict=False):
+                yield list(rows)
 
     async with read_ahead(read_pages(), PAGES_AHEAD) as pages:
         yield split(pages)

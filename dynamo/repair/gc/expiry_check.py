@@ -10,7 +10,6 @@ they may never do.
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TypeVar
 
 from dynamo.component import Decision
 from dynamo.due_job import Rows
@@ -29,7 +28,6 @@ Copies = dict[NodeId, bytes | None]
 BuildRequest = Callable[[int, int, tuple[ItemKey, ...]], Message]
 """Takes the id, the number of digests and the keys."""
 _READ_REPLICAS: BuildRequest = partial(ReplicaGets, REPLICA_GETS)
-Response = TypeVar("Response")
 
 
 class ExpiryCheck(Exchanges):
@@ -75,7 +73,7 @@ class ExpiryCheck(Exchanges):
                 break
         return items
 
-    def ask(
+    def ask[Response](
         self, nodes: tuple[NodeId, ...], request: Message, kind: type[Response]
     ) -> Steps[dict[NodeId, Response]]:
         """Return the responses of all the nodes, or none."""

@@ -16,7 +16,7 @@ keeps outcomes available for client retries; safety does not depend on it.
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from typing import Any
 
 from dynamo.component import Component, Decision, Handler
@@ -225,8 +225,7 @@ class TombstoneGc(Component, DueJob):
                 claims = [
                     self._build_claim(name) for name in self._in_sync.names(peer) if name in names
                 ]
-                for first in range(0, len(claims), CLAIMS_AT_ONCE_MAX):
-                    batch = tuple(claims[first : first + CLAIMS_AT_ONCE_MAX])
+                for batch in batched(claims, CLAIMS_AT_ONCE_MAX, strict=False):
                     effects.append(
                         Send(peer, StableVectorRequest(STABLE_VECTOR_REQUEST, self._round, batch))
                     )

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from enum import Enum, auto
 from math import inf
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias
 
 from dynamo.errors import CorruptData
 from dynamo.exchanges import Ask, Pause, Steps
@@ -97,7 +97,6 @@ TASKS_MAX = 16
 """Concurrent tasks of a pass. Raising it speeds up a catch-up, with more bytes in flight."""
 ALL_LEAVES = pack_leaves(range(LEAVES))
 
-Response = TypeVar("Response")
 Rows: TypeAlias = list[tuple[ItemKey, bytes]]
 Node: TypeAlias = tuple[TreeName, int]
 Leaves: TypeAlias = dict[TreeName, list[int]]
@@ -196,7 +195,9 @@ class Puller:
         for first in range(0, len(differing), self.trees_at_once):
             self.tasks.append(self._descend(differing[first : first + self.trees_at_once]))
 
-    def ask(self, node: NodeId, request: Message, kind: type[Response]) -> Steps[Response]:
+    def ask[Response](
+        self, node: NodeId, request: Message, kind: type[Response]
+    ) -> Steps[Response]:
         ask = Ask([Send(node, request)], self.response_timeout_ms)
         yield ask
         if ask.pending or not isinstance(response := ask.replies[0].message, kind):

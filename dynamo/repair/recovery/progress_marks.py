@@ -13,7 +13,7 @@ See design/repair.md#rolled-back-disks.
 
 from collections.abc import Collection
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -31,7 +31,6 @@ OWN_MARK, EARLIER_MARKS, PEER_MARKS = "progress mark", "earlier progress marks",
 """Metadata names."""
 
 Mark: TypeAlias = tuple[int, int]
-_Stored = TypeVar("_Stored")
 
 
 class ProgressMarks(Component):
@@ -125,7 +124,7 @@ class ProgressMarks(Component):
             self._witnessed[source] = message.boot, message.number
         return []
 
-    def _load(self, name: str, shape: type[_Stored]) -> _Stored:
+    def _load[Stored](self, name: str, shape: type[Stored]) -> Stored:
         """Return a stored dict, or an empty one: corrupt marks are no reason to discard a store."""
         try:
             return msgspec.msgpack.decode(self._store.get_meta(name) or b"", type=shape)

@@ -14,7 +14,7 @@ deleted with its link.
 
 from collections.abc import Iterable, Iterator
 from itertools import islice, repeat
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import lmdb
 
@@ -24,8 +24,6 @@ DIRECT_BYTES_MAX = 510
 _ID_BYTES = 8
 _LINK_BYTES = DIRECT_BYTES_MAX + 1
 _NEXT_ID = b"next bucket"
-
-_Value = TypeVar("_Value", bytes, memoryview)
 
 
 class Databases(NamedTuple):
@@ -43,7 +41,9 @@ class _Link(NamedTuple):
     physical: bytes
 
 
-def get(transaction: "lmdb.Transaction[_Value]", databases: Databases, key: bytes) -> _Value | None:
+def get[Value: (bytes, memoryview)](
+    transaction: "lmdb.Transaction[Value]", databases: Databases, key: bytes
+) -> Value | None:
     """Return the value; a view is valid within the transaction."""
     bucket = b""
     while len(bucket) + len(key) > DIRECT_BYTES_MAX:

@@ -15,7 +15,7 @@ import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.storage import system
 from dynamo.storage.table.heap import heap_rows, may_be_pointer
@@ -38,8 +38,7 @@ WAITS_MAX: Final = 1000
 """Polls for one set of pages, after which a walk gives up: an unreadable page never arrives."""
 WALK_ERRORS: Final = (OSError, ValueError, IndexError, OverflowError, struct.error)
 
-Result = TypeVar("Result")
-Walk: TypeAlias = Generator[None, None, Result]
+type Walk[Result] = Generator[None, None, Result]
 """Yields while it waits for the disk."""
 _Span: TypeAlias = tuple[int, int]
 """An offset in the file and a size."""

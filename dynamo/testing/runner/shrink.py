@@ -5,7 +5,7 @@ This is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Fail
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo.testing.cluster.world import Trace
 from dynamo.testing.runner.scenario import DEFAULT, RunResult, Scenario, ScenarioConfig
@@ -15,8 +15,6 @@ RUNS_MAX = 400
 
 HIDDEN_EVENTS = ("Tick()", "Persisted(tokens=[])")
 """Events that a transcript leaves out."""
-
-Item = TypeVar("Item")
 
 
 class ShrinkResult(NamedTuple):
@@ -79,7 +77,9 @@ class Shrinker:
     def _with_operations(self, kept: Sequence[PlannedOperation]) -> Script:
         return self.script._replace(operations=tuple(kept))
 
-    def _drop(self, items: Sequence[Item], script_of: Callable[[Sequence[Item]], Script]) -> None:
+    def _drop[Item](
+        self, items: Sequence[Item], script_of: Callable[[Sequence[Item]], Script]
+    ) -> None:
         """Try removing chunks of `items`, halving the chunk size after each pass."""
         kept = list(items)
         size = max(1, len(kept) // 2)

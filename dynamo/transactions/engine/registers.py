@@ -11,7 +11,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from dynamo.errors import Code, DynamoError, Failure, OutcomeUnknown, UnknownTable
 from dynamo.operations.backoff import Backoff
@@ -29,9 +29,8 @@ from dynamo.transactions.storage.envelope import Envelope, decode_envelope, enco
 from dynamo.transactions.storage.port import ABSENT, Slot, Store, Stored, Swap, Turns
 from dynamo.util.tuples import new_tuple
 
-T = TypeVar("T")
-Step = Callable[[ItemLocation, Envelope], tuple[Envelope, T]]
-Resume = Callable[[], Awaitable[T | None]]
+type Step[T] = Callable[[ItemLocation, Envelope], tuple[Envelope, T]]
+type Resume[T] = Callable[[], Awaitable[T | None]]
 """Continues a direct write whose first attempt failed. None means that the item is unchanged."""
 
 WAITING_MAX = 1024
@@ -105,7 +104,7 @@ class Registers:
         self.observers: list[Callable[[ItemLocation, Envelope], None]] = []
         """Called after each write that leaves marks or outbox entries."""
 
-    def submit(
+    def submit[T](
         self,
         item: ItemLocation,
         step: Step[T],
@@ -132,7 +131,7 @@ class Registers:
             future.set_exception(_TOO_MANY.error())
         return future
 
-    async def write_direct(
+    async def write_direct[T](
         self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], deadline_ms: float
     ) -> tuple[dict[int, T], dict[int, Resume[T]]]:
         """Run one step on each of a table's items, and swap them together, once.
@@ -180,7 +179,7 @@ class Registers:
                 unfinished[at] = partial(self._resume, swap, outcome, result, deadline_ms)
         return results, unfinished
 
-    async def _resume(
+    async def _resume[T](
         self, swap: Swap, error: DynamoError, result: T, deadline_ms: float
     ) -> T | None:
         try:
@@ -198,7 +197,7 @@ class Registers:
                 del self._waiting[slot]
         held.clear()
 
-    def _plan_swaps(
+    def _plan_swaps[T](
         self, items: Sequence[ItemLocation], steps: Sequence[Step[T]], known: dict[int, Stored]
     ) -> list[tuple[int, Swap, T]]:
         """Leave out a step that raises or changes nothing: only a read could confirm that."""

@@ -8,7 +8,7 @@ matches any ring. Sessions travel in tokens, so consecutive calls may go to diff
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgpack import packb
 
@@ -84,8 +84,6 @@ _STAMPED = (GetResponse, PutResponse, QueryResponse)
 
 IS_BATCH_ITEM: ContextVar[bool] = ContextVar("is_batch_item", default=False)
 """Set in a task whose single request belongs to a batch, which need not yield to it."""
-
-T = TypeVar("T")
 
 
 class ReadOptions(NamedTuple):
@@ -258,7 +256,7 @@ class ApiService:
             raise InvalidRequest(describe_direct_write(name))
         return table
 
-    async def send(self, message: Request, response_type: type[T], timeout_ms: int) -> T:
+    async def send[T](self, message: Request, response_type: type[T], timeout_ms: int) -> T:
         """Send one message to the node, within the call limit and the deadline."""
         self.check_accepting()
         if timeout_ms <= 0:
@@ -287,7 +285,7 @@ class ApiService:
         return write_id._replace(operation=bind_request(write_id.operation, packb(fields)))
 
     @charged_once
-    async def send_write(
+    async def send_write[T](
         self,
         message: Put | StrongPut | StrongIncrement | StrongTouch,
         write_id: WriteId,
@@ -318,7 +316,7 @@ class ApiService:
         except RequestFailed as error:  # readers may have seen the first write
             raise RequestFailed(error.failure._replace(unknown=True), error.operation_id) from None
 
-    def unwrap(self, response: object, response_type: type[T]) -> T:
+    def unwrap[T](self, response: object, response_type: type[T]) -> T:
         """Return a response of the node after observing its timestamp, or raise its failure."""
         if isinstance(response, Failed):
             raise to_error(failure_of(response))
@@ -474,7 +472,7 @@ class ApiService:
         found = await touch(check.r, timeout_ms, options.pr)
         return await catch_up(ASYNCIO, found, check, lambda r: touch(r, left_ms()), left_ms)
 
-    async def _send_touch(
+    async def _send_touch[T](
         self, touch: Touch | GetAndTouch, response_type: type[T], scope: TouchScope | None
     ) -> T:
         """Send a touch within the caller's scope. Raises ConfirmationNeeded.

@@ -11,7 +11,7 @@ passes `descend`, which bounds the stack here and in all code that walks the tre
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo_ddb.errors import ValidationException
 from dynamo_ddb.expressions.tree import (
@@ -27,8 +27,6 @@ from dynamo_ddb.expressions.tree import (
 MAX_NESTING = 160
 """boto3 parenthesizes every AND and OR, and DynamoDB's 300 operators allow 150 of those."""
 END = "<EOF>"
-
-_T = TypeVar("_T")
 
 
 class Token(NamedTuple):
@@ -98,7 +96,7 @@ class Grammar(ABC):
                 f"The expression has too many nesting levels; the maximum is {MAX_NESTING}"
             )
 
-    def parse_list(self, parse: Callable[[], _T]) -> list[_T]:
+    def parse_list[T](self, parse: Callable[[], T]) -> list[T]:
         """Parse one or more elements, separated by commas."""
         self.descend()
         elements = [parse()]

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
+from itertools import batched
 
 import msgspec
 
@@ -146,8 +147,7 @@ _BUILDERS: dict[str, Callable[[Table, Item, writes.Guard | None], Write]] = {
 async def _check_size_first(reads: Sequence[Read]) -> None:
     """Refuse oversized items early; the atomic read would hold them all, twice."""
     total = 0
-    for first in range(0, len(reads), CONCURRENT_GETS):
-        wave = reads[first : first + CONCURRENT_GETS]
+    for wave in batched(reads, CONCURRENT_GETS, strict=False):
         items = await asyncio.gather(*(read.run() for read in wave))
         total += sum(await measure_items(wave, items))
         check_transaction_size(total)

@@ -5,12 +5,10 @@ Checkout has no flag, so neither staff nor load shedding can turn it off.
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dynamo_shop.domain.errors import InvalidArgument
 from dynamo_shop.domain.ids import ID_CHARS_MAX
-
-Value = TypeVar("Value", bool, int, float, str)
 
 
 @dataclass(frozen=True)

@@ -6,11 +6,8 @@ Otherwise each process finds that out by itself, and a page waits for one after 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 from dynamo_shop.util.shopping import LATE_S, SILENCE_REPORT, SilenceReport
-
-T = TypeVar("T")
 
 
 class QuorumWatch:
@@ -46,7 +43,7 @@ class QuorumWatch:
             if self._check is not None:
                 self._check.cancel()
 
-    async def run(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Make a call. If the quorum is found silent meanwhile, repeat it with that report."""
         if self._is_watching:
             with suppress(TimeoutError):

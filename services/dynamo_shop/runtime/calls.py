@@ -7,7 +7,7 @@ raise ShopError or DynamoError to fail the call.
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 from grpc.aio import ServicerContext
 
@@ -38,19 +38,18 @@ BROWSING_SHARE = 0.75
 
 _STOPPING = "the service is shutting down; retry on another instance"
 
-AnyRequest = TypeVar("AnyRequest")
-AnyResponse = TypeVar("AnyResponse")
-Context: TypeAlias = ServicerContext[AnyRequest, AnyResponse]
+type Context[AnyRequest, AnyResponse] = ServicerContext[AnyRequest, AnyResponse]
 
 
 class Servicer(Protocol):
     calls: Calls
 
 
-AnyServicer = TypeVar("AnyServicer", bound=Servicer)
-Method: TypeAlias = Callable[[AnyServicer, AnyRequest, float], Awaitable[AnyResponse]]
+type Method[AnyServicer: Servicer, AnyRequest, AnyResponse] = Callable[
+    [AnyServicer, AnyRequest, float], Awaitable[AnyResponse]
+]
 """(servicer, request, timeout_ms) -> response."""
-Handler: TypeAlias = Callable[
+type Handler[AnyServicer: Servicer, AnyRequest, AnyResponse] = Callable[
     [AnyServicer, AnyRequest, Context[AnyRequest, AnyResponse]], Coroutine[Any, Any, AnyResponse]
 ]
 
@@ -126,7 +125,7 @@ class Calls:
             self._polls.pop().reschedule(0)
         await self._idle.wait()
 
-    async def until_stopping(self, poll: Awaitable[AnyResponse]) -> AnyResponse:
+    async def until_stopping[AnyResponse](self, poll: Awaitable[AnyResponse]) -> AnyResponse:
         """Await a long poll. Raises Stopping once the process drains."""
         timeout = asyncio.timeout(0 if self._stopping else None)
         try:
@@ -141,7 +140,7 @@ class Calls:
         finally:
             self._polls.discard(timeout)
 
-    async def handle(
+    async def handle[AnyRequest, AnyResponse](
         self,
         context: Context[AnyRequest, AnyResponse],
         action: Callable[[float], Awaitable[AnyResponse]],
@@ -164,7 +163,9 @@ class Calls:
                 self.load.record_slow_call()
             await context.abort_with_status(build_status(error, writes))
 
-    def _admit(self, context: Context[AnyRequest, AnyResponse], traffic: Traffic) -> None:
+    def _admit[AnyRequest, AnyResponse](
+        self, context: Context[AnyRequest, AnyResponse], traffic: Traffic
+    ) -> None:
         """Take a slot until the response is sent."""
         if self._stopping:
             raise Stopping(_STOPPING)

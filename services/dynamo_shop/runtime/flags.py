@@ -7,7 +7,7 @@ from typing import Any
 
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_shop.domain.errors import Degraded, InvalidArgument, PeerFailed
-from dynamo_shop.domain.settings import Feature, Setting, Value, find_setting
+from dynamo_shop.domain.settings import Feature, Setting, find_setting
 from dynamo_shop.runtime.load import DEGRADED, LoadMonitor
 from dynamo_shop.runtime.peers import Peers, call_peer
 
@@ -26,7 +26,7 @@ class Flags:
         self.on_restore: list[Callable[[], None]] = []
         """Called when the restore id changes."""
 
-    def get(self, setting: Setting[Value]) -> Value:
+    def get[Value: (bool, int, float, str)](self, setting: Setting[Value]) -> Value:
         value: Value = self._values.get(setting.name, setting.default)
         return value
 

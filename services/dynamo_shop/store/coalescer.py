@@ -10,7 +10,7 @@ are retried in the next batch until their deadlines. No state outlives the calls
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from dynamo_client import Item, OutcomeUnknown, Unavailable
 from dynamo_shop.domain.errors import DeadlineExpired, Indeterminate, ShopError
@@ -19,8 +19,6 @@ from dynamo_shop.util.deadline import loop_time_s
 CHANGES_PER_WRITE_MAX = 64
 """Raising it means fewer writes to a hot item but blocks the event loop for longer (about 0.3 ms
 per change to a full cart)."""
-
-State = TypeVar("State")
 
 
 class UpdatableTable(Protocol):
@@ -108,7 +106,7 @@ class ChangeBatcher[State]:
             pending.outcome = outcome
 
 
-class WriteCoalescer(ChangeBatcher[State]):
+class WriteCoalescer[State](ChangeBatcher[State]):
     """A batcher that also reads."""
 
     _table: SiblingTable

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from datetime import UTC, tzinfo
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from starlette.datastructures import QueryParams
@@ -30,8 +30,6 @@ from dynamo_shop.gateway.storefront.wording import NOTICES
 from dynamo_shop.gateway.visit import Visit
 from dynamo_shop.runtime.traffic import TRAFFIC, Traffic
 from dynamo_shop.util.cache import Cache
-
-T = TypeVar("T")
 
 CURRENCY, NOTICE = "shop_currency", "shop_notice"
 """Cookie names."""
@@ -142,13 +140,13 @@ class View:
         """How long a batch of an optional part waits for its last items, to return the others."""
         return math.ceil(self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS) * PARTIAL_SHARE)
 
-    async def attempt(self, work: Awaitable[T]) -> T | None:
+    async def attempt[T](self, work: Awaitable[T]) -> T | None:
         """Return the result, or None if a service fails."""
         with suppress(ShopError):
             return await work
         return None
 
-    async def optional(self, work: Awaitable[T], *, share: float = 1) -> T | None:
+    async def optional[T](self, work: Awaitable[T], *, share: float = 1) -> T | None:
         """Like `attempt`, with a short deadline. `share` shortens it for one step of a part."""
         timeout_ms = share * self.visit.gateway.flags.get(OPTIONAL_TIMEOUT_MS)
         with suppress(TimeoutError):

@@ -8,9 +8,6 @@ import pickle
 import sqlite3
 import weakref
 from collections.abc import Iterator, MutableMapping
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def open_scratch(owner: object, schema: str) -> sqlite3.Connection:
@@ -49,7 +46,7 @@ class Spool[T]:
         return self._length
 
 
-class SpooledDict(MutableMapping[str, T]):
+class SpooledDict[T](MutableMapping[str, T]):
     """Keeps the order of insertion."""
 
     def __init__(self) -> None:
