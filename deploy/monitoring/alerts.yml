@@ -268,9 +268,7 @@ groups:
           summary: "{{ $labels.instance }} has not checked some records for damage for a week"
           runbook: docs/reference/runbook.md#dynamosweepbehind
       - alert: DynamoAntiEntropyBehind
-        # Releases before 0.4.0 export only the second metric.
-        expr: |
-          (max without (table) (dynamo_compared_age_seconds) or dynamo_in_sync_age_seconds) > 600
+        expr: max without (table) (dynamo_compared_age_seconds) > 600
         for: 15m
         labels: {severity: warning}
         annotations:

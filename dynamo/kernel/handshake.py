@@ -292,7 +292,7 @@ class Handshake:
             self._save_ancestors(merged)
 
     def _explain_own_rollback(self, peer: Hello) -> str:
-        """A peer of an earlier release reports no bootstrapped disk, so a founder checks too."""
+        """Return why a hello proves this disk rolled back; empty if it does not."""
         me, marks = self._me.name, self._core.marks
         if self._me.is_founder and lineage.knows_other_disk(peer, self._me):
             return (

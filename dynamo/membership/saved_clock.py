@@ -19,7 +19,7 @@ class _Entry(msgspec.Struct, frozen=True):
 
 
 class SavedClock:
-    """An entry in a node's metadata. Older releases ignore it."""
+    """An entry in a node's metadata."""
 
     def __init__(self, store: RecordStore, clock: ClusterTime) -> None:
         """Give the clock its saved hold. Raises CorruptData."""

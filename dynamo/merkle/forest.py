@@ -14,7 +14,7 @@ A node must scan the affected partitions once, to compute their Merkle trees, af
 
 - You ran `dynamo-node recover`.
 - A table's N changed.
-- The node was rolled back to a release that does not save the trees, and then upgraded again.
+- A release that does not save the trees wrote to the store last.
 
 Format 2 of the saved trees adds the sketches. At most 2,048 non-empty trees are saved, and the rest
 are scanned at each start.

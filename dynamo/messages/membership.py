@@ -83,7 +83,7 @@ CLIENT_EPOCH = declare(ClientEpoch, 55, check=_is_epoch, from_clients=True, perm
 class AdminRequest(NamedTuple):
     """An admin command. It applies only as the successor of `epoch`, so a late copy has no effect.
 
-    Earlier releases send table and restore commands with epoch 0, which stands for any epoch.
+    For a table or restore command, epoch 0 stands for any epoch.
     `dynamo.messages.admin.codec` reads and writes `action` and `fields`.
     """
 

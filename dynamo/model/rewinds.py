@@ -27,14 +27,14 @@ STEP_MS_MIN: Final = 10_000
 REWOUND_KEY: Final = "rewound_ms"
 TORN_KEY: Final = "torn"
 """The keys under which a table that is sent to clients has the latest rewind's time, and whether it
-was torn. Clients of protocol 15 read only these."""
+was torn."""
 REWINDS_KEY: Final = "rewinds"
 """The key under which the first such table has all of `Rewinds`."""
 _FIELDS_OF_PROTOCOL_15: Final = 3
 
 
 class Rewinds(NamedTuple):
-    """The latest rewind of the cluster, and the later ones of single tables. Needs protocol 15."""
+    """The latest rewind of the cluster, and the later ones of single tables."""
 
     time_ms: int = 0
     """0 if there has been none."""
@@ -43,8 +43,7 @@ class Rewinds(NamedTuple):
     tables: tuple[tuple[int, int], ...] = ()
     """The id and time of each strong table that a restore has created since."""
     is_one_instant: bool = False
-    """Whether all items returned to the same instant, so that the reset keeps the indexes. This
-    and the following fields need protocol 16."""
+    """Whether all items returned to the same instant, so that the reset keeps the indexes."""
     loss_ms: int = 0
     """The time of the latest loss since `time_ms` that spared some tables."""
     losses: tuple[tuple[int, int], ...] = ()

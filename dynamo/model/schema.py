@@ -106,7 +106,6 @@ class Schema(NamedTuple):
     """(id, final epoch, old majority) of finished resizes, sorted. Change streams need the smallest
     majority since an epoch, so an entry is kept only while no later one has as small a majority."""
     restores: Restores = NO_RESTORES
-    """Needs protocol 11."""
     slots: Slots = ()
     """The ring's regions when the schema last changed. If there are any, each table names some."""
     vacated: tuple[tuple[int, str], ...] = ()
@@ -114,10 +113,10 @@ class Schema(NamedTuple):
     shadowed: tuple[int, ...] = ()
     """The sorted ids of the item tables of transactional tables whose name a dropped table had too.
     A repeated drop of that name must not reach them
-    (design/clients.md#differences-between-table-kinds). Needs protocol 12."""
+    (design/clients.md#differences-between-table-kinds)."""
     copy_start: CopyStart | None = None
     """Set if the epoch `version` continues the copying of an earlier one. It is stored here because
-    released clients ignore further fields of a schema, but not of a topology. Needs protocol 14."""
+    released clients ignore further fields of a schema, but not of a topology."""
     rewinds: Rewinds = NO_REWINDS
 
     @property

@@ -29,7 +29,6 @@ from dynamo.model.types import Actor, ItemKey, OperationId
 from dynamo.records.expiry import align_expiries, evaluation_time_ms, live_values
 from dynamo.records.expiry_times import NEVER, NO_EXPIRIES, Expiries
 from dynamo.records.hidden_values import exclude_hidden
-from dynamo.records.markers import is_marker
 from dynamo.records.record import (
     EMPTY_CONTEXT,
     OPERATION_BYTES,
@@ -212,16 +211,6 @@ def has_expired(data: bytes, now_ms: int) -> bool:
             for _, _, _, operation, payload in values
         )
     except ValueError, TypeError, LookupError, AttributeError:
-        return False
-
-
-def has_stripped_value(data: bytes | None) -> bool:
-    """Return whether this is a valid record with a stripped value. It may also be a digest."""
-    if data is None or len(data) < MARK_AT or data[DIGEST_BYTES + 1] != EXPIRING_FORMAT:
-        return False
-    try:
-        return any(v.payload is None and not is_marker(v) for v in decode_record(data).values)
-    except CorruptData:
         return False
 
 

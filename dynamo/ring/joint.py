@@ -18,8 +18,8 @@ from dynamo.ring.ring import Region, Ring
 from dynamo.ring.workers import spread_fallbacks
 
 PENDING = "pending: "
-"""Starts the description of a pending epoch, which needs protocol 13. Released clients could not
-read a topology with a new field. A stored value: do not reword it."""
+"""Starts the description of a pending epoch. Released clients could not read a topology with a new
+field. A stored value: do not reword it."""
 
 
 def joint_owners(old: tuple[NodeId, ...], new: tuple[NodeId, ...]) -> tuple[NodeId, ...]:

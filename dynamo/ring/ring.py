@@ -32,7 +32,7 @@ from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
 FORMAT_VERSION = 1
 """The first field of a serialized ring."""
 REGIONS_FORMAT = 2
-"""Used only by a ring with regions, which needs protocol 11."""
+"""Used only by a ring with regions."""
 
 PLACEMENTS_CACHED_MAX = 256
 """Placements whose preference lists a ring keeps; the others are sliced again."""

@@ -128,7 +128,7 @@ class Policy:
 
     @cached_property
     def without_removals(self) -> Policy:
-        """The policy for backups and clients, which may be of a release without tombstones."""
+        """The policy without its tombstones, for backups and clients."""
         facts = {dot: fact for dot, fact in self.facts.items() if not isinstance(fact, Removal)}
         return Policy(self.version, facts)
 

@@ -235,9 +235,7 @@ class GetResponse(_message.Message):
     session: _builtins.bytes
     """The token for the session's next call, if the request had a session. Opaque, at most 64 KiB."""
     expires_ms: _builtins.int
-    """When the last value expires, in ms since 1970; 0 if it never does. It is -1 if the read went
-    through a node that is older than 0.4.0.
-    """
+    """When the last value expires, in ms since 1970; 0 if it never does."""
     partial: _builtins.bool
     """Fewer than R owners answered, so the result may lack acknowledged writes."""
     @_builtins.property
@@ -1495,9 +1493,7 @@ class TouchResponse(_message.Message):
     """
     @_builtins.property
     def item(self) -> Global___GetResponse:
-        """With `return_item`, the item and its new expiry; its own `session` is empty. A node before
-        0.7.0 does not set this field: call Get then.
-        """
+        """With `return_item`, the item and its new expiry; its own `session` is empty."""
 
     def __init__(
         self,

@@ -193,7 +193,7 @@ class StrongTouchRequest(_message.Message):
     """Also return the item if its TTL was extended."""
     operation_id: _builtins.str
     """An idempotency key, new for each touch and the same in its retries. A delayed attempt then
-    changes nothing. It needs protocol 16.
+    changes nothing.
     """
     def __init__(
         self,
@@ -231,9 +231,7 @@ class StrongTouchResponse(_message.Message):
     """False if the item has no value or has another version."""
     @_builtins.property
     def there(self) -> Global___StrongItem:
-        """The current item, if `applied` is false or `return_item` is set. A node before 0.7.0 ignores
-        `return_item`: call Get then.
-        """
+        """The current item, if `applied` is false or `return_item` is set."""
 
     def __init__(
         self,

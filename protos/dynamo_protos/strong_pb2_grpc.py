@@ -111,8 +111,7 @@ class StrongKVServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Increment(self, request, context):
-        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
-        the call until protocol 14 is active.
+        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -45,9 +45,7 @@ class StrongKVStub:
     Touch: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]
     """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`."""
     Increment: _grpc.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]
-    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
-    the call until protocol 14 is active.
-    """
+    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT."""
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]
     """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected."""
 
@@ -65,9 +63,7 @@ class StrongKVAsyncStub(StrongKVStub):
     Touch: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongTouchRequest, _strong_pb2.StrongTouchResponse]  # type: ignore[assignment]
     """Extends an item's TTL without changing its version. To retry or hedge it, set `operation_id`."""
     Increment: _aio.UnaryUnaryMultiCallable[_strong_pb2.StrongIncrementRequest, _strong_pb2.StrongIncrementResponse]  # type: ignore[assignment]
-    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
-    the call until protocol 14 is active.
-    """
+    """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT."""
     GetOutcome: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetOutcomeRequest, _kv_pb2.GetOutcomeResponse]  # type: ignore[assignment]
     """Reports whether a Put or Increment was applied. If not, later attempts of it are rejected."""
 
@@ -118,9 +114,7 @@ class StrongKVServicer(metaclass=_abc_1.ABCMeta):
         request: _strong_pb2.StrongIncrementRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_strong_pb2.StrongIncrementResponse, _abc.Awaitable[_strong_pb2.StrongIncrementResponse]]:
-        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT, as does
-        the call until protocol 14 is active.
-        """
+        """Adds to an item's signed 64-bit integer. Any other value fails with INVALID_ARGUMENT."""
 
     @_abc_1.abstractmethod
     def GetOutcome(

@@ -148,7 +148,7 @@
   series:
     dynamo_partitions_missing: 7x40
     dynamo_hints_refused_total: 0+1x40
-    dynamo_in_sync_age_seconds: 0+60x40
+    dynamo_compared_age_seconds{table="cart"}: 0+60x40
     dynamo_repair_alarm: 1x40
   firing: [DynamoRebuildStalled, DynamoHintsRejected, DynamoAntiEntropyBehind, DynamoReplicasDiverging]
 

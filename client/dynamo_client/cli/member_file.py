@@ -168,8 +168,7 @@ async def _read_request(db: Database, file: Path, removed: Sequence[str]) -> _Re
 def _require_known(removed: Sequence[str], topology: Topology, hosts: Iterable[HostFacts]) -> None:
     """Refuse a name that was never a member: the command may have reached a second cluster."""
     members = [*group_by_node(topology.members)]
-    histories = [host.former_members for host in hosts]
-    known = {*members, *(name for names in histories for name in names or ())}
+    known = {*members, *(name for host in hosts for name in host.former_members)}
     if not (unknown := ", ".join(name for name in removed if name not in known)):
         return
     raise InvalidRequest(

@@ -50,7 +50,7 @@ async def find_remains(db: Database, name: str) -> list[Remainder]:
         report = await fetch_report(partial(db.ask, node), "")
         return [
             Remainder(f"{region} may still have data of {suffix}: {node} {text}", needs_operator)
-            for text, needs_operator in _explain(report, ids, view.ring.epoch)
+            for text, needs_operator in _explain(report, ids)
         ]
 
     asked = [
@@ -72,7 +72,7 @@ async def wait_until_erased(db: Database, name: str, report: Callable[[str], Non
         await asyncio.sleep(POLL_S)
 
 
-def _explain(report: NodeReport, ids: Collection[int], epoch: int) -> Iterator[tuple[str, bool]]:
+def _explain(report: NodeReport, ids: Collection[int]) -> Iterator[tuple[str, bool]]:
     status = report.status
     if not report.is_reachable:
         yield f"cannot be checked ({report.reason})", True
@@ -83,13 +83,11 @@ def _explain(report: NodeReport, ids: Collection[int], epoch: int) -> Iterator[t
     if stores := ", ".join(each for each in vitals.recovered if each not in vitals.erased_from):
         yield f"keeps {stores}; delete that once its data is not needed", True
     disk, step = status.disk, status.disk.erasure_waits_for
-    if not disk.used_bytes or {*ids} <= {*(disk.erased_tables or ())}:
+    if not disk.used_bytes or {*ids} <= {*disk.erased_tables}:
         pending = (path for path, erased in vitals.erased_from.items() if not {*ids} <= {*erased})
         yield from ((f"is rewriting {path}", False) for path in pending)
         return
-    if disk.erased_tables is None and status.ring_epoch >= epoch:
-        yield "runs a release that does not erase tables; upgrade it", True
-    elif step == "handoff" and "down" in status.peers.values():
+    if step == "handoff" and "down" in status.peers.values():
         yield "cannot hand over its records while a node is down", True
     elif step == "log" and any(each.lag_ms > STALLED_MS for each in status.archives.values()):
         yield "keeps log for a stalled backup; resume it, or run `dynamo backup stop`", True

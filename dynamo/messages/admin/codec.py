@@ -1,7 +1,7 @@
 """Converts admin commands to and from the action and fields of an `AdminRequest`.
 
 No other module knows the positions of the fields. The encoder omits optional fields that have their
-defaults, because an earlier release refuses a field that it does not know.
+defaults, so that the last release accepts a command that uses no newer field.
 """
 
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A cluster that was founded separately has other *ancestors*: the oldest incarnat
 have heard of. One that was started on copied directories has the same, but its nodes have
 *witnessed* starts of each other that the original's nodes never made.
 
-Nodes of release 0.3.0 send neither, and so contradict nothing.
-
 The members refuse connections from a clone's node. Any one of three signs identifies such a node:
 
 - The node's cluster was created separately.

@@ -101,7 +101,7 @@ class CheckpointTable(Protocol):
         """Store later writes in the dense layout, which needs `WRAPPED_FORMAT`. Like a `write`."""
 
     def split_meta(self, prefixes: tuple[str, ...]) -> None:
-        """Write later metadata with such names in pieces, which releases up to 0.4.0 overlook."""
+        """Write later metadata with such names in pieces."""
 
     def get_meta(self, name: str) -> bytes | memoryview | None:
         """Return a metadata value; a view is valid until the next call."""

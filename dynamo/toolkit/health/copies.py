@@ -27,7 +27,7 @@ class TableCopies(NamedTuple):
     unconfirmed: Mapping[str, int]
     """By node, the partitions in which it may lack writes that a responding co-owner has."""
     not_checked: tuple[str, ...]
-    """The owners that do not respond, or whose release cannot tell."""
+    """The owners that have not reported on their copies."""
     has_co_owners: bool
     compared_age_ms: int | None
     """Of the oldest comparison between two owners; None if one has not happened yet."""

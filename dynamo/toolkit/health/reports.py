@@ -46,7 +46,7 @@ class DiskStatus(Struct, frozen=True):
     has_key_file: bool = False
     plaintext_copies: bool = False
     """Whether an encrypted node allows unencrypted snapshots and backups."""
-    erased_tables: tuple[int, ...] | None = None
+    erased_tables: tuple[int, ...] = ()
     """The ids of the tables that have left the node's region, and are in none of its files."""
     erasure_waits_for: str = ""
 
@@ -321,7 +321,7 @@ class HostFacts(Struct, frozen=True):
     """Keys of `fast_paths.FAST_PATHS`."""
     start_settings: dict[str, str] = {}
     """See `cluster_file.start_settings`."""
-    former_members: tuple[str, ...] | None = None
+    former_members: tuple[str, ...] = ()
     """The nodes that it has seen leave."""
 
 

@@ -42,7 +42,7 @@ class Flags:
             raise Degraded(f"the shop has temporarily turned off {name}; try again later")
 
     def note_restore(self, restore_id: str, heartbeat: int) -> None:
-        if heartbeat < self.store_heartbeat:  # a delayed response, or one from release 0.4.0
+        if heartbeat < self.store_heartbeat:  # a delayed response
             return
         is_first, self.store_heartbeat = not self.store_heartbeat, heartbeat
         if restore_id != self.restore_id:

@@ -42,7 +42,7 @@ class Survey(NamedTuple):
 
 
 async def survey_holdings(views: ViewReader, merger: Merger) -> Survey:
-    """Ask every pinned node. Needs protocol 14."""
+    """Ask every pinned node."""
     nonce, earlier = secrets.token_bytes(NONCE_BYTES), dict[NodeId, bytes]()
     found = defaultdict[int, list[Holding]](list)
 

@@ -2,7 +2,7 @@
 
     DIR/records          alternating keys and records as msgpack `bin`, in key order
     DIR/manifest.json    metadata, the SHA-256 of `records`, and its own checksum
-    DIR/users.json       users, roles, access keys and limits, if any; release 0.2.0 ignores it
+    DIR/users.json       users, roles, access keys and limits, if any
 
 The directory is named DIR.partial until it is complete. Both checksums are verified before use. In
 format 3 `records` is a series of `bin` blocks: each is a run of keys and records, encrypted with
@@ -74,7 +74,7 @@ class Manifest:
     """What the snapshot lacks of a cluster with regions."""
 
     def as_fields(self) -> dict[str, Any]:
-        """Return the content of manifest.json. Without regions, release 0.2.0 can read it."""
+        """Return the content of manifest.json."""
         return {name: value for name, value in asdict(self).items() if value is not None}
 
 

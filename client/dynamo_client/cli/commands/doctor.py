@@ -61,7 +61,7 @@ def doctor(
     there are only warnings, and 1 if a finding is critical or no node responds.
 
     With --can-stop, exits with 0 if that is safe and 1 if not. It exits with 5 if waiting cannot
-    help: some table always needs the node, or a release is too old to be checked.
+    help: some table always needs the node.
     """
     source = context.find_root().get_parameter_source("timeout_ms")
     if source is not None and source.name == "DEFAULT":
@@ -211,7 +211,7 @@ async def _examine(db: Database, shows_all: bool) -> CommandResult:
     for _, found in diagnosis.findings:
         lines += ["", f"{found.severity}: {found.problem}.", f"  {found.remedy}"]
     if unchecked:
-        lines += ["", f"Not fully checked (unreachable or too old): {', '.join(unchecked)}."]
+        lines += ["", f"Not fully checked (unreachable): {', '.join(unchecked)}."]
     elif diagnosis.verdict() == "ok":
         lines += ["", f"No problems found on {format_count(len(cluster.nodes), 'node')}."]
     return CommandResult(EXIT_STATUSES[diagnosis.verdict()], report, lines)

@@ -189,7 +189,7 @@ class StrongClient:
         is_hedged = bool(self._duplicates) and self._rng.random() < self._duplicates
         if is_hedged and self._rng.random() < 0.5:
             operation = bind_request(keyed_operation(stamp, operation), b"%d" % stamp)
-        elif self._number % 2:  # the other clients are like those of earlier releases
+        elif self._number % 2:  # the other clients send ids without slots
             operation = self._slots.take(operation)
         change = _PendingChange(history, request, operation, self._world.now)
         change.ttl_ms = self._ttl_rng.choice(TTL_MS)

@@ -3,8 +3,7 @@
 An id names a refund's position in its order and its attempt. A restore frees positions, so the
 order records each id that was sent but belongs to none of its refunds, and later attempts skip it.
 
-Invariant: a payment's ids for one position are used in sequence. Release 0.4.0 replays the same
-sequence, so after a rollback it meets a paid id before it could send a new one.
+Invariant: a payment's ids for one position are used in sequence.
 
 See design/shop.md#restores.
 """

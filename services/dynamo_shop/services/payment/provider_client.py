@@ -97,6 +97,6 @@ class GrpcProvider:
     async def list_entries(
         self, after: int, timeout_ms: float, payment_id: str = ""
     ) -> list[provider_pb2.LedgerEntry]:
-        """Fetch a page of the ledger. Earlier releases ignore `payment_id`. Raises PeerFailed."""
+        """Fetch a page of the ledger, or of one payment's entries. Raises PeerFailed."""
         message = provider_pb2.ListLedgerRequest(after=after, payment_id=payment_id)
         return list((await call_peer(self._ledger, message, timeout_ms)).entries)

@@ -6,8 +6,7 @@
     shop_related          product id              -> related products of any version
 
 All of a version's rows are written before the registry names it. Afterwards only the consumer of
-order events changes them. `shop_related` serves products that the active version lacks, and
-processes of the previous release.
+order events changes them. `shop_related` serves products that the active version lacks.
 """
 
 import asyncio

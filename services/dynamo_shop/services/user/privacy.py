@@ -31,7 +31,7 @@ IDLE_GUEST_MS = 31 * 24 * 3_600_000
 """A guest without an order is erased after this long."""
 
 _NO_STRIPE = ("PEER_MISSING", "UNIMPLEMENTED")
-"""The payment service has personal data only with Stripe; release 0.2.0 did not need this peer."""
+"""The payment service has personal data only with Stripe, so this peer is optional."""
 
 
 class PrivacyRequests:

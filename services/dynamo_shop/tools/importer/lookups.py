@@ -23,7 +23,7 @@ from dynamo_shop.util.deadline import Deadline
 PAGE = 100
 """The limit of ListProducts."""
 READ_BATCH = 50
-"""The limit of GetAvailability up to release 0.9.0."""
+"""The products whose stock one request reads."""
 
 
 class CatalogLookup:

@@ -108,7 +108,7 @@ class Operator:
                 findings = diagnose(await fetch_cluster(db)).findings
         except DynamoError as error:
             return [repr(error)]
-        # Simulated nodes do not report their hosts' vitals, like those of an old release.
+        # Simulated nodes do not report their hosts' vitals.
         found = [at for check, at in findings if at.severity != "note" and check != "versions"]
         notes = [at for _, at in findings if at.severity == "note"]
         if not self.has_spares:
