@@ -7,7 +7,7 @@ from typing import Any
 
 from dynamo_protos.shop import config_pb2, config_pb2_grpc
 from dynamo_shop.domain.errors import Degraded, InvalidArgument, PeerFailed
-from dynamo_shop.domain.settings import Feature, Setting, Value, find_setting
+from dynamo_shop.domain.settings import Feature, Setting, find_setting
 from dynamo_shop.runtime.load import DEGRADED, LoadMonitor
 from dynamo_shop.runtime.peers import Peers, call_peer
 
@@ -26,7 +26,7 @@ class Flags:
         self.on_restore: list[Callable[[], None]] = []
         """Called when the restore id changes."""
 
-    def get(self, setting: Setting[Value]) -> Value:
+    def get[Value: (bool, int, float, str)](self, setting: Setting[Value]) -> Value:
         value: Value = self._values.get(setting.name, setting.default)
         return value
 
@@ -42,7 +42,7 @@ class Flags:
             raise Degraded(f"the shop has temporarily turned off {name}; try again later")
 
     def note_restore(self, restore_id: str, heartbeat: int) -> None:
-        if heartbeat < self.store_heartbeat:  # a delayed response, or one from release 0.4.0
+        if heartbeat < self.store_heartbeat:  # a delayed response
             return
         is_first, self.store_heartbeat = not self.store_heartbeat, heartbeat
         if restore_id != self.restore_id:
