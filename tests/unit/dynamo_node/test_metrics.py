@@ -104,7 +104,7 @@ def test_transit_times_are_per_peer_in_seconds() -> None:
         transit_times.observe(ms)
     seen = scraped(Metrics(), MetricSources(transit_times=lambda: {NodeId("n2"): transit_times}))
     buckets = {
-        key[1]: value for key, value in seen.items() if key[0].endswith("journey_seconds_bucket")
+        key[1]: value for key, value in seen.items() if key[0].endswith("transit_seconds_bucket")
     }
     assert (buckets["5e-05"], buckets["0.07"], buckets["0.08"], buckets["+Inf"]) == (1, 1, 2, 2)
     assert seen["dynamo_link_transit_seconds_sum", "n2"] == pytest.approx(0.07504)
