@@ -22,25 +22,21 @@ from dynamo.encryption.keyring import KEY_BYTES, KEY_IDS, Key, Keyring
 from dynamo.toolkit.inputs.errors import InputError
 from dynamo.toolkit.inputs.json_files import parse_json
 from dynamo.toolkit.inputs.text import read_text
-from dynamo.toolkit.process.files import (
-    create_directory,
-    create_private_file,
-    replace_private_file,
-    restrict_to_owner,
-)
+from dynamo.toolkit.process.files import create_directory, create_private_file, replace_private_file
 from dynamo.toolkit.process.platforms import require_posix
 
 
 def load_keyring(path: str | Path) -> Keyring:
     """Read a key file, or the only file in a directory such as a Kubernetes secret mount.
 
-    A file that every user can read is made private, or refused if the caller cannot change it.
+    A file that every user can read is limited to its owner and group, or else refused.
     """
     with _translate_errors(path):
         file = _find_file(path)
         keys = _parse_keys(read_text(file))
         if _is_public(file):
-            restrict_to_owner(file)
+            with suppress(OSError):  # a node may read root's file through its group
+                file.chmod(stat.S_IMODE(file.stat().st_mode) & ~stat.S_IRWXO)
         if _is_public(file):
             raise KeyFileError(
                 f"every user can read the key file {path}; set its mode to 0600, or in Kubernetes "

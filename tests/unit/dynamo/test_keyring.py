@@ -6,6 +6,7 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -126,11 +127,11 @@ def test_a_public_key_file_is_made_private_or_refused(tmp_path: Path, monkeypatc
     file.write_text(DOCUMENT)
     file.chmod(0o644)
     with monkeypatch.context() as patch:
-        patch.setattr(os, "geteuid", lambda: file.stat().st_uid + 1)
+        patch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
         with pytest.raises(KeyFileError, match="every user can read"):
             load_keyring(file)
     assert load_keyring(file).active_id == 1
-    assert file.stat().st_mode & 0o777 == 0o600
+    assert file.stat().st_mode & 0o777 == 0o640, "a node may read it through its group"
 
 
 def test_kubernetes_secret_mount(tmp_path: Path) -> None:
