@@ -260,6 +260,11 @@ class ClusterTime:
         """Return the cluster time of the linked node furthest behind, given this node's."""
         return wall_ms + self._behind_ms
 
+    def may_precede_elsewhere(self, past_ms: int, wall_ms: int) -> bool:
+        """Return whether a host without a link to this node may have yet to reach a past time."""
+        is_recent = wall_ms - past_ms <= self._tolerance_ms
+        return is_recent and not (self.is_one_machine is not None and self.is_one_machine())
+
     def is_behind(self, node: NodeId) -> bool:
         """Return whether a peer's cluster time was far behind this node's when last sampled."""
         time_ms = self._samples[node].time_ms if node in self._samples else None

@@ -235,7 +235,10 @@ class Proposer:
     def must_keep(self, expired: Register) -> bool:
         """Return whether a value has expired only by a clock step that may still be undone."""
         clocks = self._state.peers.clocks
-        deletion_ms = clocks.limit_deletion_ms(self._expiry_clock_ms())
+        wall_ms = self._expiry_clock_ms()
+        if clocks.may_precede_elsewhere(expired.expires_ms, wall_ms):
+            return False  # another node could still serve a value that is only hidden here
+        deletion_ms = clocks.limit_deletion_ms(wall_ms)
         return bool(deletion_ms < expired.expires_ms and clocks.is_checked())
 
     def add(self, request: StrongRequest, now_ms: float) -> list[Effect]:

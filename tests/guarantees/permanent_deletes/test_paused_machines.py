@@ -267,3 +267,19 @@ def test_hosts_that_join_during_the_hold_shorten_no_ttl(is_step_right: bool) -> 
     laptop.pass_ms(HOLD_MS)
     for node, core in laptop.cores.items():
         assert core.clock.convert(laptop.now(node)).wall_ms == laptop.now("n3").wall_ms
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+def test_a_strong_expiry_is_final_on_hosts_whose_clocks_differ(reboots, monkeypatch) -> None:
+    monkeypatch.setattr("dynamo.kernel.node_core.is_local_cluster", lambda addresses: False)
+    hosts = Laptop(3, host="")
+    if reboots:
+        hosts.reboot(120_000)
+    hosts.machines["n3"].clock_ahead_ms -= 200
+    hosts.pass_ms(3000)
+    hosts.write(b"k", 2000)
+    hosts.unlink("n1", "n3", "lost")
+    hosts.pass_ms(2050)
+    for node in "n1", "n3":
+        get = StrongGet(STRONG_GET, hosts.next_id(), 0, 0, hosts._strong, b"k", b"")
+        assert not hosts.ask(node, get).payload, node
