@@ -43,15 +43,27 @@ def check_removals(cluster: ClusterReport) -> Iterator[Finding]:
             removed += [at.node for at in members if at.node in down]
             commands += steps
     if removed:
-        yield _describe_takeover(removed, commands)
+        leavers = [node for node in down if node not in target.names and node in ring.names]
+        yield _describe_takeover(removed, [*_add_consent(cluster, commands, len(leavers))])
+
+
+def _add_consent(cluster: ClusterReport, commands: Sequence[str], lost: int) -> Iterator[str]:
+    """Add `--yes` once the dead nodes that leave, initially `lost`, may have every copy."""
+    quorums = [table.w_least for table in cluster.tables if table.sloppy and not table.is_strong]
+    for command in commands:
+        removes = command.startswith(("commit leave", "commit replace"))
+        lost += removes
+        yield f"{command} --yes" if removes and any(w <= lost for w in quorums) else command
 
 
 def _describe_takeover(removed: Sequence[str], commands: Sequence[str]) -> Finding:
     means = "without a spare host"
     steps = "run " + ", then ".join(f"`dynamo member {command}`" for command in commands)
-    if added := sum(command.endswith(NEW_NODE) for command in commands):
+    if added := sum(NEW_NODE in command for command in commands):
         means = f"with only {format_count(added, 'more host')}"
         steps = f"start {format_count(added, 'new or former node')} with `--join`, and {steps}"
+    if any(command.endswith("--yes") for command in commands):
+        steps += ". `--yes` gives up the writes that only they have"
     return Finding(
         "note",
         f"The other nodes can take over from {format_names(removed)}, {means}",

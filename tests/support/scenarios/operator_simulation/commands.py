@@ -128,7 +128,7 @@ class Operator:
                     await self.force(names)
                 case ["cancel"]:
                     await self.commit(CancelChange())
-                case ["leave", name]:
+                case ["leave", name, *_]:
                     await self.commit(LeaveNode(name))
                 case ["replace", name, "NEW", *_]:
                     await self._replace(name)

@@ -87,7 +87,7 @@ def parse(words: str):
     match words.split():
         case ["cancel"]:
             return CancelChange()
-        case ["leave", name]:
+        case ["leave", name, *_]:
             return LeaveNode(name)
         case ["weight", name, weight]:
             return SetWeight(name, float(weight))
@@ -126,6 +126,13 @@ def test_the_advice_leaves_a_target_of_survivors(size, staying, drained, n, w):
         assert {*target.names} <= survivors, dead
         holders = [at for at in joint.target.members if at.weight and at.node not in dead]
         assert target.holders == max(n, len(holders)), dead
+
+
+def test_the_advice_has_the_consent_that_the_commands_need():
+    assert list_advice(found(5), ("n4",)) == ["leave n4"]
+    assert list_advice(found(5, 3, 1), ("n4",)) == ["leave n4 --yes"]
+    assert list_advice(found(5), ("n4", "n5")) == ["leave n4", "leave n5 --yes"]
+    assert list_advice(retarget(found(5), "1234"), ("n4", "n5")) == ["leave n4 --yes"]
 
 
 def test_a_leaver_can_stay_when_a_cancel_would_discard_data():
