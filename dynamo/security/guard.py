@@ -206,10 +206,6 @@ class Guard:
         until_ms = self._directory.shared_tokens_until_ms.get(user, 0)
         return self._now().wall_ms < max(until_ms, self._sharing_end_ms + HANDOVER_MS)
 
-    def do_all_share_tokens(self) -> bool:
-        """Return whether authorization is not required, or has just become so."""
-        return self._now().wall_ms < self._sharing_end_ms
-
     def list_readers(self, table: str) -> bytes:
         """Encode who may read the whole of a transactional table now."""
         policy = describe_policy(self._policies.policy)

@@ -1,8 +1,9 @@
 """Which namespace a user's transaction tokens are in, and the change between them.
 
 Users who can write `tx-tokens` may commit with an engine of their own, so they share a namespace.
-Every other user has a private one, once authorization is required. Until then a retry may come with
-other credentials, or none, so all callers share.
+So do callers without a user. Every other user has a private one, in every mode, because nodes
+change their mode at different times. Until authorization is required, a first attempt may have had
+no user, so the shared namespace is searched too.
 
 Invariant: a policy that takes `tx-tokens` from a user also says until when that user's tokens are
 looked up in the shared namespace too.
@@ -26,7 +27,7 @@ _OPEN: Final = b"open"
 
 
 def update_sharing_end_ms(store: RecordStore, wall_ms: int, *, is_enforcing: bool) -> float:
-    """Return until when all callers' tokens are stored in the shared namespace. Call it at start.
+    """Return until when callers without a user may store shared tokens. Call it at start.
 
     After authorization becomes required, that lasts while other nodes may still run without it.
     """

@@ -37,7 +37,7 @@ class GuardedCaller:
         if self._principal is None:
             return token, b""
         private = make_private(token, self.user)
-        if self._guard.do_all_share_tokens() or self._has_direct(TOKENS, "", Access.WRITE):
+        if self._has_direct(TOKENS, "", Access.WRITE):
             return token, private
         return private, token if self._guard.has_shared_tokens(self.user) else b""
 

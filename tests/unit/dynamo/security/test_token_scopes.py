@@ -38,11 +38,30 @@ def test_a_token_is_found_while_authorization_is_switched_on():
         return GuardedCaller(cluster.guards[N1], session).scope_token(token)
 
     assert scope(login()) == (token, b"")
-    assert scope(alice) == (token, private)
+    assert scope(alice) == (private, token)
     security = replace(cluster.config.security, authorization="required")
     cluster.config = replace(cluster.config, security=security)
-    for stored, also_searched in (token, private), (private, token), (private, b""):
+    for stored, also_searched in (private, token), (private, token), (private, b""):
         cluster.restart(N1)
         cluster.settle()
         assert scope(login("alice")) == (stored, also_searched)
         cluster.now_ms += HANDOVER_MS + 1
+
+
+def test_a_users_token_is_found_by_a_node_that_was_switched_much_earlier():
+    cluster, token = GuardedCluster(2, mode="permissive"), bytes(16)
+    alice = cluster.add_user("alice")
+
+    def scope(node):
+        return GuardedCaller(cluster.guards[node], alice).scope_token(token)
+
+    security = replace(cluster.config.security, authorization="required")
+    cluster.config = replace(cluster.config, security=security)
+    for node in cluster.guards:
+        cluster.now_ms += 3 * HANDOVER_MS
+        cluster.restart(node)
+        cluster.link_all()
+        cluster.settle()
+    stored, _ = scope(node)
+    assert scope(N1) == (make_private(token, "alice"), b"")
+    assert stored in scope(N1)
