@@ -80,7 +80,7 @@ class Operator:
                     self._properties.may_end |= self._find_tables(plan.notes, "change streams")
                     self._properties.may_end_undrained |= OUTAGE_NOTE in plan.notes
                     self._properties.may_lose |= self._find_tables(plan.notes, "every copy")
-                result = await commit(db, *encode_command(command), None, False)
+                result = await commit(db, *encode_command(command), None, False, accepts_loss=True)
                 self._note(command.action, result.json["verdict"], result.json["text"])
                 return result.json["text"] if result.json["verdict"] == "refused" else ""
         return ""
