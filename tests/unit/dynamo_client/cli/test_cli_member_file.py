@@ -127,11 +127,13 @@ async def test_a_file_that_a_node_refuses_is_refused(tmp_path, slip):
 
 
 async def test_a_commit_that_another_change_overtakes_starts_again(tmp_path, monkeypatch):
-    async def overtake_and_commit(db, action, fields, epoch, wait, commit=member_change.commit):
+    async def overtake_and_commit(
+        db, action, fields, epoch, wait, commit=member_change.commit, **options
+    ):
         if db.ring().epoch == 1:
             await commit(db, "weight", ("n1", 2.0), None, True)
             epoch = 1
-        return await commit(db, action, fields, epoch, wait)
+        return await commit(db, action, fields, epoch, wait, **options)
 
     monkeypatch.setattr(member_change, "commit", overtake_and_commit)
     file = tmp_path / "cluster.yml"
@@ -172,10 +174,10 @@ async def test_removing_w_unreachable_nodes_names_the_tables_at_risk(capsys):
         await member_change.commit(db, "leave", ["n4"], None, False)
         assert "cart" not in capsys.readouterr().err
         plan = await show_plan(db, LeaveNode("n5"))
-        (warning,) = [note for note in plan.notes if "stop it first" in note]
+        (warning,) = [note for note in plan.notes if "every copy" in note]
         assert re.findall("cart|strict|triple", warning) == ["cart"]
         assert "member force n4 n5" in plan.json["blockers"][0]
-        await member_change.commit(db, "leave", ["n5"], None, False)
+        await member_change.commit(db, "leave", ["n5"], None, False, accepts_loss=True)
         assert warning in capsys.readouterr().err
 
 
