@@ -174,7 +174,7 @@ async def test_removing_w_unreachable_nodes_names_the_tables_at_risk(capsys):
         await member_change.commit(db, "leave", ["n4"], None, False)
         assert "cart" not in capsys.readouterr().err
         plan = await show_plan(db, LeaveNode("n5"))
-        (warning,) = [note for note in plan.notes if "may hold every copy" in note]
+        (warning,) = [note for note in plan.notes if "every copy" in note]
         assert re.findall("cart|strict|triple", warning) == ["cart"]
         assert "member force n4 n5" in plan.json["blockers"][0]
         await member_change.commit(db, "leave", ["n5"], None, False, accepts_loss=True)
