@@ -6,6 +6,9 @@ async with connect("127.0.0.1:7400") as db:
     await cart.put("alice", [*(item.value if item.found else []), "apples"], item.context)
 """
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from dynamo.errors import (
     AccessDenied,
     Code,
@@ -206,3 +209,11 @@ __all__ = [
     "encode_number",
     "typed",
 ]
+
+if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
+
+    def __getattr__(name: str) -> object:
+        """Let `import dynamo_client` reach the documented modules that no export comes from."""
+        if name in ("backups", "sync", "sync_backups"):
+            return import_module(f"{__name__}.{name}")
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

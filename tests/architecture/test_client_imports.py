@@ -82,3 +82,13 @@ def test_every_export_can_be_imported(package):
     assert all(hasattr(package, name) for name in package.__all__)
     assert set(package.__all__) <= set(dir(package))
     assert not hasattr(package, "Transactionz")
+
+
+@pytest.mark.slow
+def test_documented_modules_are_attributes_of_the_package():
+    program = """
+import dynamo_client
+assert dynamo_client.sync.connect and dynamo_client.documents.Map
+assert dynamo_client.backups and dynamo_client.sync_backups
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
