@@ -18,7 +18,6 @@ OPTIONAL = {
     "Peer.on_slow": BEFORE_ROUTER,
     "Router.on_regions": "only a client that may fail over observes it, and only for a time",
     "ChangeStream.key_filter": "the public `only` sets it, if the consumer wants a filter",
-    "ClusterTime.is_one_machine": "a simulated node has no deletion clock",
     "ClusterTime.read_suspended_ms": "only a real machine sleeps",
     "Governor.read_clock_ms": "a component outside a scheduler has a governor that times nothing",
     "ReconfigurationManager.admit": "the space check is optional; an embedded store has none",
