@@ -12,7 +12,7 @@ from dynamo.config import Limits
 from dynamo.kernel import node_core
 from dynamo.testing.runner.scenario import Scenario, ScenarioConfig
 
-SEEDS = (33, *range(21, 80))
+SEEDS = (45, *range(21, 80))
 """Searched in order, because any change to the protocol changes what a seed does."""
 CONFIG = ScenarioConfig(
     nodes=3,

@@ -6,7 +6,6 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
@@ -126,8 +125,12 @@ def test_a_public_key_file_is_made_private_or_refused(tmp_path: Path, monkeypatc
     file = tmp_path / "keys"
     file.write_text(DOCUMENT)
     file.chmod(0o644)
+
+    def refuse(path: Path, mode: int) -> None:
+        raise PermissionError
+
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "chmod", Mock(side_effect=PermissionError))
+        patch.setattr(Path, "chmod", refuse)
         with pytest.raises(KeyFileError, match="every user can read"):
             load_keyring(file)
     assert load_keyring(file).active_id == 1
