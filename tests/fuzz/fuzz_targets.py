@@ -115,7 +115,9 @@ async def _serve(reads: list[bytes], *, is_guarded: bool) -> None:
     config, me, metrics = _GUARDED if is_guarded else CONFIG, CONFIG.node("n2"), Metrics()
     opener = partial(open_store, me)
     check = SettingsCheck(config, me.name, None, is_recorded=False)
-    store, boot, core, _ = await _open_core(config, me, True, opener, _find_origin, check, metrics)
+    store, boot, core, _ = await _open_core(
+        config, me, True, opener, _find_origin, None, check, metrics
+    )
     stub_runtime(core)
     node = Node(config, core, store, boot, me.name, metrics)
     node.start_commit = lambda: None

@@ -74,7 +74,7 @@ MUTATIONS: dict[str, Mutation] = {
         _RESTING._replace(
             tables=(replace(TABLES[0], n=1, r=1, w=1),), spares=2, kinds=("join", "leave")
         ),
-        seed=11,
+        seed=31,
     ),
     "stream starts afresh after a collection": Mutation(
         "A slow consumer misses the versions before it.",

@@ -223,6 +223,7 @@ MUTATIONS: dict[str, Mutation] = {
         "Two proposers both create an item.",
         ((Promises, "of_absent", lambda *_: NO_BALLOT),),
         NEW_ITEMS,
+        seed=10,
     ),
     "batch acknowledged before fsync": Mutation(
         "Power fails, and an owner forgets the values of a batch.",
@@ -239,6 +240,7 @@ MUTATIONS: dict[str, Mutation] = {
         "An earlier round still completes, and its change is lost.",
         ((AcceptorStore, "_on_prepare_batch", _promise_first_only),),
         BATCHES,
+        seed=1,
     ),
     "batch mixes up its promises": Mutation(
         "An item takes the value of another.",

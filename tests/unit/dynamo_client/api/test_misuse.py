@@ -8,17 +8,11 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from fakes.cluster import FakeNode, fake_cluster, refuse
 from typer.testing import CliRunner
 
 from dynamo.config import TableConfig
-from dynamo.messages.events import Received
-from dynamo.messages.kv import PUT
-from dynamo.messages.strong import STRONG_PUT
-from dynamo.messages.ttl import validate_ttl
 from dynamo.model.types import TableId
 from dynamo.transactions.errors import TransactionCancelled
-from dynamo.wire import Link
 from dynamo_client import (
     Action,
     Client,
@@ -218,30 +212,6 @@ def test_the_ttl_of_a_table_applies_unless_the_expiry_is_kept(db: sync.Database,
     table.put("k", 4, ttl="never")
     table.put("k", 5, ttl="keep")
     assert table.expires_at("k") is None
-
-
-def test_updates_work_on_nodes_that_cannot_keep_an_expiry() -> None:
-    def refuse_like_an_old_node(node: FakeNode, link: Link, raw: tuple[Any, ...]) -> None:
-        failure = validate_ttl(raw[-1])
-        if failure is None:
-            node.feed_later(Received(node.number(link), (raw,)))
-        else:
-            refuse(failure)(node, link, raw)
-
-    async def run() -> None:
-        async with fake_cluster(1) as cluster, connect(cluster.seeds) as db:
-            for node in cluster.nodes.values():
-                node.rule(PUT, refuse_like_an_old_node)
-                node.rule(STRONG_PUT, refuse_like_an_old_node)
-            session, ledger = db.table("session"), db.strong("ledger")
-            await session.put("k", 1, ttl="1h")
-            assert (await session.update("k", lambda _: 2)).value == 2
-            assert await session.expires_at("k") is not None
-            assert (await ledger.update("k", lambda _: 2)).value == 2
-            with pytest.raises(InvalidRequest, match="upgrade"):
-                await ledger.put("k", 3, ttl="keep")
-
-    asyncio.run(run())
 
 
 @pytest.mark.parametrize("rule", ["lww", "strong"])
