@@ -241,7 +241,10 @@ class RecordStore(Protocol):
 
     def watch(self, table: TableId, position: int, limit: int) -> ChangeLogPage:
         """Like `changed`, but it may omit other tables' keys. From the first call on, the table
-        has a history that other tables' writes do not evict."""
+        has a history that other tables' writes do not evict.
+
+        A page that does not reach the position has the table's newest strong registers.
+        """
 
     def unwatch(self, is_dropped: Callable[[TableId], bool]) -> None:
         """Discard the histories of dropped tables."""

@@ -31,6 +31,7 @@ FIXED_FINGERPRINT_PROTOCOL: Final = 13
 # Each comment says whose version decides: the link's, the cluster's, or both.
 V_REQUEST_CHECKS: Final = 19  # cluster: the id of an idempotency key also identifies its request
 V_FORMER_TTLS: Final = 19  # cluster: a table remembers its earlier TTLs
+V_REJOIN_KEYS: Final = 19  # cluster: a member that cannot resume a stream reports its newest items
 
 
 @dataclass(slots=True)

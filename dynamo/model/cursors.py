@@ -45,6 +45,8 @@ CURSOR_FORMAT = b"\x03"
 CURSOR_BYTES_MAX = 64 << 10
 """Larger than any valid cursor, which takes about 30 bytes per member."""
 NUMBER_MAX = (1 << 63) - 1
+UNPLACED = NUMBER_MAX
+"""The position of a member that is about to rejoin. No log reaches it, and nothing was lost."""
 _CHECK_BYTES = 4
 
 Standbys = Mapping[str, Mapping[Actor, int]]
@@ -154,12 +156,13 @@ def advance_cursor(
     """Return the cursor after these responses. Silent members keep their positions."""
     if not cursor.numbers:
         return _start_cursor(responses, ownership, handover)
+    placed = {actor: at for actor, at in cursor.numbers.items() if at != UNPLACED}
     silent = set(members) - responses.keys()
     resumed = {node: each for node, each in responses.items() if each.reaches}
-    kept = {actor: at for actor, at in cursor.numbers.items() if node_of(actor) in silent}
+    kept = {actor: at for actor, at in placed.items() if node_of(actor) in silent}
     positions = _list_positions(resumed) | kept
 
-    lost = _select_lost(cursor, cursor.numbers.keys() - positions.keys(), responses, ownership)
+    lost = _select_lost(cursor, placed.keys() - positions.keys(), responses, ownership)
     gone, gone_nodes = _count_gone(cursor, lost, responses)
     if _needs_lost_logs(cursor, lost, responses, ownership):
         departed = _count_departed(lost, silent | responses.keys())

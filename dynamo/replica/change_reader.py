@@ -15,6 +15,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.keys import is_register_key, item_of_register, table_of_key
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, TableId
 from dynamo.ports import RecordStore
+from dynamo.protocol import V_REJOIN_KEYS, ProtocolVersions
 
 CHANGES_AT_ONCE = 256
 """Keys per response. Raising it lets consumers catch up in fewer requests; lowering it shortens
@@ -50,10 +51,12 @@ class ChangeReader(Component):
         strong: Collection[TableId],
         accepted: Callable[[ItemKey], BallotFields],
         watched_ms: dict[int, float],
+        versions: ProtocolVersions,
     ) -> None:
         """`accepted` returns the last accepted ballot of an item in one of the `strong` tables.
         `watched_ms` gets the time of each table's latest request."""
         self._watched_ms = watched_ms
+        self._versions = versions
         self._store, self._name_actor, self._metrics = store, name_actor, metrics
         self._strong, self._accepted = strong, accepted
         self._waiting: dict[tuple[Source, int], _LongPoll] = {}
@@ -127,6 +130,8 @@ class ChangeReader(Component):
             found |= {key: None for key in keys if table_of_key(key) == table}
             if not changed.left or len(found) >= CHANGES_AT_ONCE:
                 break
+        if not changed.reaches and self._versions.active < V_REJOIN_KEYS:
+            found = {}  # the coordinator would pass them to a new stream
         marks = tuple(map(self._accepted, found)) if table in self._strong else ()
         return ChangesResponse(
             CHANGES_RESPONSE,

@@ -46,6 +46,7 @@ from dynamo.messages.stream import (
 from dynamo.messages.strong import BallotFields
 from dynamo.model.cursors import (
     NUMBER_MAX,
+    UNPLACED,
     Cursor,
     CursorProblem,
     Handover,
@@ -62,7 +63,7 @@ from dynamo.model.cursors import (
     retire_positions,
 )
 from dynamo.model.restores import Restores
-from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId
+from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import LOG_START
 from dynamo.ring.history import RingHistory
@@ -287,12 +288,36 @@ class WatchCoordinator(Exchanges):
             newer = page.standbys if is_whole and owning.fewest(drained) >= owning.quorum else {}
             standbys = carry_standbys(page.cursor, cursor.epoch, newer)
             cursor = cursor._replace(region=page.region.name, standbys=standbys)
-        found = _merge_changes(page.answers.values())
+        reported, unplaced = self._sort_answers(page, cursor)
+        cursor = cursor._replace(numbers={**cursor.numbers, **dict.fromkeys(unplaced, UNPLACED)})
+        found = _merge_changes(reported)
         marks = tuple(found.values()) if state.tables[request.table].is_strong else ()
-        left = max(answer.left for answer in page.answers.values())
+        left = max(len(unplaced), *(answer.left for answer in page.answers.values()))
         return WatchResponse(
             WATCH_RESPONSE, request.id, tuple(found), encode_cursor(cursor), left, marks
         )
+
+    def _sort_answers(
+        self, page: _Page, after: Cursor
+    ) -> tuple[list[ChangesResponse], list[Actor]]:
+        """Return the answers whose keys the consumer must read, and who rejoins one page later.
+
+        A member that rejoins reports its newest strong items, so that reading them settles the
+        writes that are under way. The page's cursor must name it first, or the reads would return
+        its versions from before the cursor. A member that has joined since has none of those.
+        """
+        named = set(map(node_of, page.cursor.numbers))
+        reported: list[ChangesResponse] = []
+        unplaced: list[Actor] = []
+        for node, answer in page.answers.items():
+            if answer.reaches:
+                reported.append(answer)
+            elif named and answer.keys and answer.actor in after.numbers:
+                if node in named or self._joined(node) > page.cursor.whole:
+                    reported.append(answer)
+                else:
+                    unplaced.append(answer.actor)
+        return reported, unplaced
 
     def _find_ownership(self, id: TableId, target: Ring | None = None) -> TableOwnership:
         state, key = self._state, (id, target is not None)
@@ -350,7 +375,9 @@ def _build_requests(id: int, page: _Page, nodes: AbstractSet[NodeId], wait_ms: i
 
 def _has_changes(reply: Reply) -> bool:
     changes = reply.message
-    return isinstance(changes, ChangesResponse) and bool(changes.keys or changes.left)
+    if not isinstance(changes, ChangesResponse):
+        return False
+    return changes.reaches and bool(changes.keys or changes.left)
 
 
 def _build_behind(cursor: Cursor) -> Failure:

@@ -30,7 +30,13 @@ from typing import Any
 import msgpack
 
 from dynamo.limits import NodeLimits
-from dynamo.model.keys import ITEM_KEY_BYTES_MIN, REGISTERS, is_register_key, item_of_register
+from dynamo.model.keys import (
+    ITEM_KEY_BYTES_MIN,
+    REGISTERS,
+    is_register_key,
+    item_of_register,
+    table_of_key,
+)
 from dynamo.model.types import ItemKey, TableId
 from dynamo.ports import PLACE_BITS, ChangeLogPage, KeyWrites
 from dynamo.storage.memory.register_writes import RegisterWrites
@@ -118,11 +124,17 @@ class ChangedKeys:
         return ChangeLogPage(tuple(keys), next_position, end - upto, reaches=True)
 
     def behind_in(self, table: TableId, position: int, durable: int, limit: int) -> ChangeLogPage:
-        """Like `behind`, but continue in the table's own history where that does not reach."""
-        page, own = self.behind(position, durable, limit), self._watched.histories.get(table)
-        if page.reaches or own is None or not own.since << PLACE_BITS <= position <= page.upto:
+        """Like `behind`, but continue in the table's own history where that does not reach.
+
+        If neither reaches, the page has the table's newest registers.
+        """
+        page = self.behind(position, durable, limit)
+        if page.reaches:
             return page
-        return own.read_keys(position, (page.upto >> PLACE_BITS) - 1, limit)
+        own = self._watched.histories.get(table)
+        if own is not None and own.since << PLACE_BITS <= position <= page.upto:
+            return own.read_keys(position, (page.upto >> PLACE_BITS) - 1, limit)
+        return page._replace(keys=self._list_newest_registers_in(table)[:limit])
 
     def watch(self, table: TableId, first: int) -> bool:
         """Keep a table's history from group `first`, or as far back as possible; True if new."""
@@ -254,6 +266,11 @@ class ChangedKeys:
             for kept in registers:  # absent in older checkpoints
                 self._registers.restore(kept)
             self.prepend(self.since - len(ends), [(before, ends, keys)])
+
+    def _list_newest_registers_in(self, table: TableId) -> tuple[ItemKey, ...]:
+        keys: list[ItemKey] = self._keys[-KEPT_KEYS_MAX:]  # type: ignore[assignment]
+        registers = filter(is_register_key, dict.fromkeys(reversed(keys)))
+        return tuple([key for key in registers if table_of_key(item_of_register(key)) == table])
 
     def _copy(self, first: int, end: int) -> SavedKeys:
         before, upto = self._end(first - 1), self._end(end - 1)

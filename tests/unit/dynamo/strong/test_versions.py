@@ -21,6 +21,7 @@ from dynamo.messages.strong import (
     StrongResponse,
 )
 from dynamo.messages.versions import STRONG_VERSIONS, StrongVersions, VersionsResponse
+from dynamo.model.cursors import decode_cursor, encode_cursor, node_of
 from dynamo.model.types import Actor, Instant, NodeId, TableId
 from dynamo.storage.memory.engine import MemoryEngine
 from dynamo.strong import acceptor_store, register
@@ -71,6 +72,21 @@ class WatchedCluster(DiskCluster):
         )
         self.pass_ms(300)
         return self.answers[id]
+
+    def follow(self, at: str) -> list[tuple[int, bytes | None]]:
+        """Return the versions after the cursor, and move the cursor past them."""
+        page = self.watch(at, self.cursor)
+        versions = list(self.ask(at).versions) if page.keys else []
+        self.cursor = page.cursor
+        return versions + self.follow(at) if page.left else versions
+
+    def drop_position(self, node: str, *, is_named: bool) -> None:
+        """Give the cursor a position that the node cannot resume, or none, as if it was down."""
+        cursor = decode_cursor(self.cursor)
+        numbers = {actor: at for actor, at in cursor.numbers.items() if node_of(actor) != node}
+        if is_named:
+            numbers = dict.fromkeys(cursor.numbers, 1 << 50) | numbers
+        self.cursor = encode_cursor(cursor._replace(numbers=numbers))
 
     def history(self, at: str) -> list[tuple[int, bytes | None]]:
         """Return all versions after the cursor."""
@@ -144,6 +160,37 @@ def test_undecided_value_is_settled() -> None:
     cluster.wires.clear()
     cluster.held.clear()
     assert cluster.history("n2") == [(2, b"2"), (3, b"3")]
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_write_under_way_at_a_rejoining_owner_is_delivered(is_named: bool) -> None:
+    """Only n1 has the write when it skips to the end of its log. n2 decides it, and is lost."""
+    cluster = WatchedCluster()
+    cluster.commit("n1", b"3")
+    assert cluster.follow("n3") == [(2, b"2"), (3, b"3")]
+    cluster.hold("n1", "n2")
+    cluster.hold("n1", "n3")
+    cluster.change("n1", b"4")
+    cluster.settle()
+    cluster.wires = [wire for wire in cluster.wires if wire.to != "n3"]
+    cluster.held.remove(("n1", "n3"))
+    cluster.drop_position("n1", is_named=is_named)
+    delivered = cluster.follow("n3")
+    cluster.release()
+    cluster.pass_ms(300)
+    cluster.lose_disk("n2")
+    cluster.commit("n1", b"5")
+    assert dict(delivered + cluster.follow("n3")) == {4: b"4", 5: b"5"}
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_rejoining_owner_repeats_no_version(is_named: bool) -> None:
+    cluster = WatchedCluster()
+    assert cluster.follow("n3") == [(2, b"2")]
+    cluster.drop_position("n1", is_named=is_named)
+    assert cluster.follow("n3") == []
+    assert cluster.watch("n3", cluster.cursor).keys == ()
+    assert cluster.watch("n3", b"").keys == (), "a new stream starts after these writes"
 
 
 def test_changes_per_round_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
