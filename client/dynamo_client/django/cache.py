@@ -175,11 +175,11 @@ class DynamoCache(BaseCache):  # type: ignore[misc]
         """
         client, mapping, breaker = _open_cache(self._url, self._table_name)
         if not self._ignores_exceptions:
-            return operation(mapping, client.time_ms() / 1000, *arguments)
+            return operation(mapping, client._confirm_time_ms() / 1000, *arguments)
         if breaker.skips_call():
             return None
         try:
-            return operation(mapping, client.time_ms() / 1000, *arguments)
+            return operation(mapping, client._confirm_time_ms() / 1000, *arguments)
         except (Unavailable, StorageFailed, ValueTooLarge) as error:
             reraise_interrupt(error)
             breaker.record_failure(operation.__name__.lstrip("_"), error)

@@ -514,6 +514,16 @@ class Database:
         """Return the background loop. Raises Closed if the caller cannot use it."""
         return self._connector.connection().check()
 
+    def _confirm_time_ms(self) -> int:
+        """Like `time_ms`, but ask the nodes first if this machine may have been paused."""
+        time_ms = self.time_ms()  # notices a pause
+        database = self._database
+        router = database._require_router()
+        if router.clock.jumped_ms is None:
+            return time_ms
+        self.wait(lambda: router.wait_for_clock(router.calls.now_ms() + database._timeout_ms))
+        return self.time_ms()
+
     @property
     def _database(self) -> asynchronous.Database:
         return self._connector.connection().database

@@ -21,6 +21,8 @@ from dynamo.replica.range_reader import RangeReader
 from dynamo.wire import Link
 from dynamo_client import KEEP, Database, NotFound, PreconditionFailed, connect, sync
 from dynamo_client._cluster import system_clocks
+from dynamo_client.django.cache import DynamoCache
+from dynamo_client.django.tables import get_client
 from dynamo_ddb import clock as gateway_clock
 from dynamo_node import Embedded, LocalCluster, ThreadedCluster
 from dynamo_node.api.servers import run_servers
@@ -268,6 +270,23 @@ def test_a_client_that_wakes_asks_even_an_older_node_for_the_time(
             table.put("theme", "in the morning")
             assert table.get("theme").value == "in the morning"
         assert not any(table.batch_get(["login"]) if call == "batch_get" else [table.get("login")])
+
+
+def test_the_first_cache_entry_after_a_pause_is_not_born_expired(
+    clocks: Clocks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dynamo.model.cluster_time.STEP_HOLD_MS", 0)
+    monkeypatch.setattr("dynamo_client._cluster.router.TICK_MS", 60_000)
+    monkeypatch.setattr(Link, "subscribe_to_time", lambda _: None)
+    with ThreadedCluster(1) as cluster, get_client(url := f"dynamo://{cluster.seeds}"):
+        cache = DynamoCache(url, {})
+        cache.set("theme", "in the evening")
+        clocks.nodes_ms = NIGHT_MS
+        with sync.connect(cluster.seeds) as awake:
+            awake.table("session").put("theme", "at night")
+        clocks.client_ms = NIGHT_MS
+        assert cache.add("lock", "first", 3600)
+        assert not cache.add("lock", "second", 3600)
 
 
 async def test_the_gateway_follows_a_sleep_but_no_wrong_clock(site: Site) -> None:
