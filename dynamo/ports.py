@@ -218,9 +218,6 @@ class RecordStore(Protocol):
         Corrupt records are skipped and added to `damaged_keys`.
         """
 
-    def may_hide(self, key: ItemKey) -> bool:
-        """Return whether damage may be why `get` finds no record. Raises CorruptData."""
-
     def scan_keys(self, after: ItemKey, until: ItemKey, limit: int) -> list[ItemKey]:
         """Return the keys of `scan` and those of corrupt records, without reading large values."""
 

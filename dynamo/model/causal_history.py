@@ -5,11 +5,11 @@ counter). The set is stored as each actor's highest counter plus the gaps below 
 
     n1 ■■■■■□□□■■      vector {n1: 10}, gaps {n1: ((6, 8),)}      □ = not seen
 
-Most histories have no gaps and take a fast path. In two cases a plain vector would claim unseen
-dots and lose acknowledged writes:
+In three cases a plain vector would claim unseen dots and lose acknowledged writes:
 
   - A crashed coordinator may have replicated dots that it no longer has. After an unclean start,
     its new dots leave a gap over them (Riak's kv679).
+  - A disk may have lost a record without an error, so an item's first dot leaves a gap too.
   - The context returned by a put covers its own dot, but not siblings that the writer never saw.
 """
 
@@ -86,7 +86,7 @@ class History(NamedTuple):
         highest = self.vector.get(actor, 0)
         assert counter > highest, f"dot {actor}:{counter} is issued twice"
         vector = {**self.vector, actor: counter}
-        if highest >= forgotten_up_to:
+        if highest >= forgotten_up_to or highest + 1 == counter:
             return new_tuple(History, (vector, self.gaps))
         gap = (highest + 1, min(forgotten_up_to, counter - 1))
         return History(vector, {**self.gaps, actor: (*self.gaps.get(actor, ()), gap)})

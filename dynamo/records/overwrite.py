@@ -3,8 +3,8 @@
     [vector,       floor, ids,          (old value)]
     [vector + dot, floor, ids + old id, (new value)]     ids and old payload are not decoded
 
-Invariant: the record and context equal those of the general path, byte for byte. Siblings, gaps,
-retries, expiries and deletes always take the general path. So does the pruning of a record with
+Invariant: the record and context equal those of the general path, byte for byte. Siblings, retries,
+expiries, deletes and a new gap always take the general path. So does the pruning of a record with
 retry marks, which is due at one write in PRUNE_EVERY.
 
 See design/performance.md#the-fast-path-for-overwrites.
@@ -15,7 +15,7 @@ from typing import Any, Final
 from msgspec import DecodeError, Raw
 from msgspec.msgpack import Decoder
 
-from dynamo.model.causal_history import NO_GAPS, History
+from dynamo.model.causal_history import NO_GAPS, History, Interval
 from dynamo.model.types import Actor, ItemKey, OperationId
 from dynamo.records.codec import (
     DIGEST_BYTES,
@@ -34,6 +34,7 @@ from dynamo.records.record import (
     operation_stamp,
     outdates_mark,
 )
+from dynamo.records.shapes import StoredGaps
 from dynamo.util.tuples import new_tuple
 
 _PLAIN_HEADER: Final = bytes((0x97, RECORD_FORMAT))
@@ -44,20 +45,22 @@ _OVERWRITTEN: Final = bytes((OVERWRITTEN,))
 _ENTRY_BYTES: Final = OPERATION_BYTES + 3
 """The size of one packed operation: header, id and state."""
 _SOLE: Final[Any] = tuple[tuple[Raw, Raw, int, bytes, Raw]]
-_PLAIN: Final[Any] = tuple[int, Raw, dict[str, int], None, int, Raw, _SOLE]
-_MARKED: Final[Any] = tuple[int, Raw, dict[str, int], None, int, Raw, tuple[bytes, ...], _SOLE]
+_VECTOR: Final[Any] = dict[str, int]
+_PLAIN: Final[Any] = tuple[int, Raw, _VECTOR, StoredGaps, int, Raw, _SOLE]
+_MARKED: Final[Any] = tuple[int, Raw, _VECTOR, StoredGaps, int, Raw, tuple[bytes, ...], _SOLE]
 _decode_plain: Final = Decoder(_PLAIN).decode
 _decode_marked: Final = Decoder(_MARKED).decode
 
 
 class SingleValueRecord:
-    """A partly decoded record with one value and no gaps. `overwrite` mutates it."""
+    """A partly decoded record with one value. `overwrite` mutates it."""
 
-    __slots__ = ("_floor", "_ids", "_operation", "retried", "stamp", "vector")
+    __slots__ = ("_floor", "_ids", "_operation", "gaps", "retried", "stamp", "vector")
 
     def __init__(
         self,
         vector: dict[Actor, int],
+        gaps: dict[Actor, tuple[Interval, ...]] | None,
         floor: int,
         ids: bytes,
         retried: tuple[OperationId, ...],
@@ -66,11 +69,12 @@ class SingleValueRecord:
     ) -> None:
         """`ids` holds the packed operations; `stamp` and `operation` belong to the value."""
         self.vector, self._floor, self._ids = vector, floor, ids
+        self.gaps = gaps
         self.retried, self.stamp, self._operation = retried, stamp, operation
 
     def context(self, item: ItemKey) -> bytes:
         """Return the context that covers this record."""
-        return pack_context(item, (self.vector, None, self.stamp, (self._operation,)))
+        return pack_context(item, (self.vector, self.gaps, self.stamp, (self._operation,)))
 
     def takes(self, operation: OperationId) -> bool:
         """Return whether the operation is certainly new: unknown and above the watermark."""
@@ -105,7 +109,7 @@ class SingleValueRecord:
         if is_prune_due(count := len(self._ids) // _ENTRY_BYTES, window) and not self.retried:
             count -= self._prune_ids(window, keeps_recent)
         self.vector[actor], self.stamp, self._operation = counter, stamp, operation
-        history = new_tuple(History, (self.vector, NO_GAPS))
+        history = new_tuple(History, (self.vector, self.gaps or NO_GAPS))
         ids = Raw(_map_header(count) + self._ids)
         return pack_lasting(history, ((actor, counter),), self._floor, ids, self.retried, (value,))
 
@@ -125,9 +129,9 @@ def decode_single_value(data: bytes) -> SingleValueRecord | None:
     retried: tuple[OperationId, ...] = ()
     try:
         if data.startswith(_PLAIN_HEADER, DIGEST_BYTES):
-            _, _, vector, _, floor, raw, values = _decode_plain(data[DIGEST_BYTES:])
+            _, _, vector, gaps, floor, raw, values = _decode_plain(data[DIGEST_BYTES:])
         elif data.startswith(_MARKED_HEADER, DIGEST_BYTES):
-            _, _, vector, _, floor, raw, retried, values = _decode_marked(data[DIGEST_BYTES:])
+            _, _, vector, gaps, floor, raw, retried, values = _decode_marked(data[DIGEST_BYTES:])
         else:
             return None
     except DecodeError, UnicodeDecodeError, RecursionError:
@@ -136,7 +140,7 @@ def decode_single_value(data: bytes) -> SingleValueRecord | None:
     count, header_bytes = divmod(len(packed), _ENTRY_BYTES)
     if packed[:header_bytes] != _map_header(count) or packed.find(operation) >= 0:
         return None
-    return SingleValueRecord(vector, floor, packed[header_bytes:], retried, stamp, operation)
+    return SingleValueRecord(vector, gaps, floor, packed[header_bytes:], retried, stamp, operation)
 
 
 def _map_header(count: int) -> bytes:

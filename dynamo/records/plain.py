@@ -1,4 +1,4 @@
-"""A quick decoder for readers of the commonest record: one value, no gaps or expiries.
+"""A quick decoder for readers of the commonest record: one value and no expiries.
 
 It skips the operation ids, which only a merge needs. This module stays uncompiled, because msgspec
 reads its annotations.
@@ -11,6 +11,7 @@ from msgspec.msgpack import Decoder
 
 from dynamo.records.codec import DIGEST_BYTES, RETRIED_FORMAT, decode_record
 from dynamo.records.record import OPERATION_BYTES, Record
+from dynamo.records.shapes import StoredGaps
 
 _Counter = Annotated[int, Meta(ge=1)]
 
@@ -31,7 +32,7 @@ class PlainRecord(Struct, array_like=True, forbid_unknown_fields=True, gc=False)
     format: Literal[2]
     mark: Raw
     vector: dict[str, _Counter]
-    gaps: None
+    gaps: StoredGaps
     floor: int
     operations: Raw
     values: tuple[PlainValue]
@@ -39,7 +40,7 @@ class PlainRecord(Struct, array_like=True, forbid_unknown_fields=True, gc=False)
 
 _decode: Final = Decoder(PlainRecord).decode
 _decode_marked: Final = Decoder(
-    tuple[Literal[3], Raw, dict[str, _Counter], None, int, Raw, Raw, tuple[PlainValue]]
+    tuple[Literal[3], Raw, dict[str, _Counter], StoredGaps, int, Raw, Raw, tuple[PlainValue]]
 ).decode
 
 

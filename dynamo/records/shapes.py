@@ -12,7 +12,7 @@ from dynamo.records.record import OPERATION_BYTES
 _Counter = Annotated[int, Meta(gt=0)]
 _Id = Annotated[bytes, Meta(min_length=OPERATION_BYTES, max_length=OPERATION_BYTES)]
 _Vector = dict[str, _Counter]
-_Gaps = dict[str, tuple[tuple[int, int], ...]] | None
+StoredGaps = dict[str, tuple[tuple[int, int], ...]] | None
 _Operations = dict[_Id, Literal[1, 2]]
 """OVERWRITTEN or FENCED."""
 _Retried = tuple[_Id, ...]
@@ -21,12 +21,12 @@ _Values = tuple[tuple[str, _Counter, int, _Id, bytes | None], ...]
 _Decode = Callable[[Any], Any]
 
 decode_plain: Final[_Decode] = Decoder(
-    tuple[int, bytes, _Vector, _Gaps, int, _Operations, _Values]
+    tuple[int, bytes, _Vector, StoredGaps, int, _Operations, _Values]
 ).decode
 decode_retried: Final[_Decode] = Decoder(
-    tuple[int, bytes, _Vector, _Gaps, int, _Operations, _Retried, _Values]
+    tuple[int, bytes, _Vector, StoredGaps, int, _Operations, _Retried, _Values]
 ).decode
 decode_expiring: Final[_Decode] = Decoder(
-    tuple[int, bytes, _Vector, _Gaps, int, _Operations, _Retried, _Expiries, _Values]
+    tuple[int, bytes, _Vector, StoredGaps, int, _Operations, _Retried, _Expiries, _Values]
 ).decode
 decode_value: Final[_Decode] = Decoder(tuple[str, int, int, bytes, bytes | None]).decode

@@ -34,7 +34,7 @@ from dynamo.records.record import (
 ITEM = ItemKey(b"some item")
 WINDOW = RetryWindow(64, 1000)
 STEPS = st.tuples(st.sampled_from("cab"), st.integers(-20, 200), st.integers(0, 9))
-"""The coordinator, the delay in ms, and 0 for a fence or 1 for a retry."""
+"""The coordinator, the delay in ms, and 0 for a fence, 1 for a retry or 2 for a new gap."""
 
 
 def value_of(actor: str, counter: int, wall_ms: int) -> Value:
@@ -77,8 +77,9 @@ def test_fast_path_matches_general_path(
             continue
         if is_blind and rule == "lww" and sole.is_older_than(value.operation):
             seen = EMPTY_CONTEXT
-        record = apply_write(record, seen, value, rule, window, retried=kind == 1)
-        if kind == 1 or (sole.retried and not sole.keeps_ids(value.operation, window)):
+        forgotten = counter - 1 if kind == 2 else 0
+        record = apply_write(record, seen, value, rule, window, forgotten, retried=kind == 1)
+        if kind in (1, 2) or (sole.retried and not sole.keeps_ids(value.operation, window)):
             continue
         assert sole.overwrite((*value[:4], b"v" * counter), window, rule != "lww") == encode_record(
             record
@@ -106,7 +107,6 @@ def test_a_mark_leaves_most_overwrites_on_the_fast_path() -> None:
 OTHERS = {
     "nothing": EMPTY_RECORD,
     "siblings": apply_write(FIRST, EMPTY_CONTEXT, NEXT[1], "siblings", WINDOW),
-    "a gap": apply_write(FIRST, *NEXT, "siblings", WINDOW, 5),
     "an end": apply_write(FIRST, *NEXT, "siblings", WINDOW, expires_ms=9000),
 }
 
@@ -120,6 +120,7 @@ DELETED = apply_write(FIRST, NEXT[0], NEXT[1]._replace(payload=None), "siblings"
 PLAIN = {
     "a value": FIRST,
     "overwritten": apply_write(FIRST, *NEXT, "siblings", WINDOW),
+    "a gap": apply_write(FIRST, *NEXT, "siblings", WINDOW, 5),
     "a retry": apply_write(FIRST, *NEXT, "siblings", WINDOW, retried=True),
 }
 

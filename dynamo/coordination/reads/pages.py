@@ -174,7 +174,7 @@ def select_visible(
             value = record.values[0]
             newest, expires_ms = value.stamp, 0
             payloads = () if value.payload is None else (value.payload,)
-            context = pack_context(key, (record.vector, None, newest, (value.operation,)))
+            context = pack_context(key, (record.vector, record.gaps, newest, (value.operation,)))
         else:
             seen = build_shown_context(record, rule, wall_ms)
             newest, payloads = seen.stamp, live_payloads(record, rule, wall_ms)

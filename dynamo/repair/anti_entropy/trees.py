@@ -549,9 +549,6 @@ class MerkleStore(MerkleTrees):
         self.tombstone_runs = TombstoneRuns()
         """For range reads. They are kept here because every write of an item passes through."""
 
-    def may_hide(self, key: ItemKey) -> bool:
-        return self._engine.may_hide(key)
-
     def head(self, key: ItemKey, size: int) -> bytes | None:
         return self._engine.head(key, size)
 

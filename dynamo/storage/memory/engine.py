@@ -124,9 +124,6 @@ class MemoryEngine:
         keys = islice(self._index.between(after, until, reverse=reverse), limit)
         return [(ItemKey(key), self._records[key]) for key in keys]
 
-    def may_hide(self, key: ItemKey) -> bool:
-        return False
-
     def scan_keys(self, after: ItemKey, until: ItemKey, limit: int) -> list[ItemKey]:
         return [ItemKey(key) for key in islice(self._index.between(after, until), limit)]
 

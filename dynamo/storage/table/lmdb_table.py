@@ -18,7 +18,7 @@ import lmdb
 from dynamo.errors import CorruptData, StorageFailed
 from dynamo.storage import system
 from dynamo.storage.files import NO_ROOM, DiskFull, make_directory, sync_names
-from dynamo.storage.table import absence, long_keys, meta_rows
+from dynamo.storage.table import long_keys, meta_rows
 from dynamo.storage.table.before_images import remove_before_images
 from dynamo.storage.table.heap import HEAD_BYTES, HEAP, Heap, RepackProgress, is_pointer, read_head
 from dynamo.storage.table.leaves import refill_leaves
@@ -174,14 +174,6 @@ class LmdbTable:
                 else:
                     rows = long_keys.read_rows(reading, self._databases, after, until, limit)
                 return rows if self.heap is None else self.heap.resolve_all(reading, rows)
-        except lmdb.Error as error:
-            self._raise(error)
-
-    def may_hide(self, key: bytes) -> bool:
-        if self._seen_commits != self._commits:
-            self.refresh()
-        try:
-            return absence.may_hide(self._reading, key)
         except lmdb.Error as error:
             self._raise(error)
 

@@ -91,9 +91,6 @@ class CheckpointTable(Protocol):
     def scan_keys(self, after: bytes, until: bytes, limit: int) -> list[bytes]:
         """Return the keys of `scan`, reading as little of the values as the layout allows."""
 
-    def may_hide(self, key: bytes) -> bool:
-        """Return whether damage may be why `get` finds no value. Raises CorruptData."""
-
     def write(self, items: Items, meta: dict[str, bytes]) -> None:
         """Apply the items and metadata atomically and durably. Raises DiskFull, StorageFailed."""
 
@@ -159,9 +156,6 @@ class MemoryTable:
 
     def exclude_readers(self) -> AbstractContextManager[bool]:
         return nullcontext(True)
-
-    def may_hide(self, key: bytes) -> bool:
-        return False
 
     def scan(
         self, after: bytes, until: bytes, limit: int, *, reverse: bool = False

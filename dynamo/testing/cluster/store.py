@@ -280,7 +280,7 @@ class TrackedEngine:
         self.has_repair_reserve = real.has_repair_reserve
         self.has_reserve, self.recent_registers = real.has_reserve, real.recent_registers
         self.register_forest = real.register_forest
-        self.may_hide, self.copy_room_bytes = real.may_hide, real.copy_room_bytes
+        self.copy_room_bytes = real.copy_room_bytes
         self.due_index = real.due_index
         self.due_index.pages.store = self
         self.compact, self.disk_status = real.compact, real.disk_status

@@ -42,7 +42,7 @@ def test_a_hundred_clean_restarts_do_not_grow_a_context() -> None:
         cluster.start(name)
     assert cluster.values("n1", KEY, r=3) == [b"99"]
     assert set(sizes[3:]) == {sizes[3]}
-    assert not gaps_in(context or b"")
+    assert gaps_in(context or b"") == 1, "only the item's first write leaves a gap"
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ class DamagedTable:
         self.damaged = False
         self._real = real = LmdbTable(path)
         self.get, self.scan, self.get_meta = real.get, real.scan, real.get_meta
-        self.refresh, self.close, self.may_hide = real.refresh, real.close, real.may_hide
+        self.refresh, self.close = real.refresh, real.close
         self.start_packing, self.split_meta = real.start_packing, real.split_meta
 
     def write(self, items: Items, meta: dict[str, bytes]) -> None:

@@ -56,7 +56,8 @@ def try_overwrite(write: Write) -> BuiltRecord | None:
     stamp = choose_stamp(operation, single.stamp)
     value = (actor, counter, stamp, operation, payload)
     after = single.overwrite(value, state.window, keeps_siblings)
-    return BuiltRecord(after, single.context(key), stamp, gaps=0, base=stored[:DIGEST_BYTES])
+    gaps = count_gaps(single.gaps) if single.gaps else 0
+    return BuiltRecord(after, single.context(key), stamp, gaps, stored[:DIGEST_BYTES])
 
 
 def try_increment(write: Write, changes: tuple[Change, ...]) -> BuiltRecord | None:
@@ -89,7 +90,7 @@ def try_increment(write: Write, changes: tuple[Change, ...]) -> BuiltRecord | No
 
     own_dot = EMPTY.with_lone_dot(dot.actor, dot.counter)
     context = encode_context(key, new_tuple(CausalContext, (own_dot, stamp, (operation,))))
-    built = BuiltRecord(after, context, stamp, count_gaps(history), stored[:DIGEST_BYTES])
+    built = BuiltRecord(after, context, stamp, count_gaps(history.gaps), stored[:DIGEST_BYTES])
     built.patch = patch
     built.counted = history.vector[dot.actor]
     state.confirmations.track(key, confirmed, built.counted)

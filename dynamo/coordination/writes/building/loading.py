@@ -10,9 +10,6 @@ from dynamo.records.record import EMPTY_CONTEXT, CausalContext, Record, reader_c
 
 COUNTER_MAX: Final = 1 << 62
 """A dot counter this high would take 2**30 restarts, so it must be forged."""
-_UNCHECKED_FROM_BYTES: Final = 32 << 10
-"""A put this large trusts an item's absence. The check reads the two neighbouring rows, which hold
-whole values from this size on, and could block on the disk."""
 
 
 def load_record(write: Write) -> tuple[Record, CausalContext]:
@@ -25,8 +22,6 @@ def load_record(write: Write) -> tuple[Record, CausalContext]:
     elif write.stored is not None:
         record = decode_record(write.stored)
     else:
-        if _may_be_lost(write):
-            state.identity.forget(write.partition)  # the new dot must not cover the lost ones
         record = state.nothing(write.key)
     if not context:
         return record, EMPTY_CONTEXT
@@ -43,16 +38,6 @@ def check_context(write: Write, record: Record, seen: CausalContext) -> None:
     if seen.history is not record.history and _is_forged(write, record, seen):
         message = "the context covers writes that were never made; read the item for a new one"
         raise InvalidContext(message)
-
-
-def _may_be_lost(write: Write) -> bool:
-    """Return whether damage may hide values that this put should keep. Raises CorruptData."""
-    return (
-        write.is_owner
-        and write.table.conflict_rule != "lww"
-        and len(write.request.payload or b"") < _UNCHECKED_FROM_BYTES
-        and write.state.store.may_hide(write.key)
-    )
 
 
 def _load_context(key: ItemKey, context: bytes, record: Record) -> CausalContext:

@@ -1,5 +1,6 @@
 """A put while its record is built: its inputs, its new version, and the result."""
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from dynamo.config import TableConfig
@@ -8,8 +9,8 @@ from dynamo.coordination.writes.record_cache import CachedRecord
 from dynamo.errors import Failure
 from dynamo.messages.kv import Put
 from dynamo.messages.ttl import FOREVER_MS, NOT_REPORTED
-from dynamo.model.causal_history import History
-from dynamo.model.types import ItemKey, OperationId, PartitionId, Stamp
+from dynamo.model.causal_history import Interval
+from dynamo.model.types import Actor, ItemKey, OperationId, PartitionId, Stamp
 from dynamo.records.codec import DIGEST_BYTES, encode_context
 from dynamo.records.expiry_times import NEVER
 from dynamo.records.record import (
@@ -82,9 +83,13 @@ def choose_stamp(operation: OperationId, seen_stamp: int) -> Stamp:
 def find_forgotten(write: Write) -> int:
     """Return the counter up to which `stored` may lack this node's own dots, as after a crash.
 
-    The new dot must not cover those, so the version vector skips them (`Identity`).
+    The new dot must not cover those, so the version vector skips them (`Identity`). A missing
+    record may lack any of them, because a disk can lose a row without an error.
     """
-    return write.state.identity.forgotten_up_to(write.partition, non_owner=not write.is_owner)
+    identity = write.state.identity
+    if write.stored is None and write.table.conflict_rule != "lww":
+        return identity.issued(write.partition)
+    return identity.forgotten_up_to(write.partition, non_owner=not write.is_owner)
 
 
 def finish(
@@ -99,7 +104,7 @@ def finish(
         write.state.recent.remember(write.key, CachedRecord(data, record, context, encoded_context))
     stored = write.stored
     base = b"" if stored is None else stored[:DIGEST_BYTES]
-    gaps = count_gaps(record.history)
+    gaps = count_gaps(record.history.gaps)
     built = BuiltRecord(data, encoded_context, Stamp(context.stamp), gaps, base)
     ttl_ms = write.request.ttl_ms or write.table.ttl_ms
     if ttl_ms or record.expiries:
@@ -110,6 +115,6 @@ def finish(
     return built
 
 
-def count_gaps(history: History) -> int:
+def count_gaps(gaps: Mapping[Actor, tuple[Interval, ...]]) -> int:
     """Return the highest gap count of any actor."""
-    return max(map(len, history.gaps.values())) if history.gaps else 0
+    return max(map(len, gaps.values())) if gaps else 0

@@ -46,9 +46,6 @@ class Store(NamedTuple):
     def get(self, key):
         return self.data
 
-    def may_hide(self, key):
-        return False
-
     def get_meta(self, name):
         return None
 
