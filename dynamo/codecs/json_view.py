@@ -15,12 +15,49 @@ import msgpack
 
 
 def to_json_types(value: Any) -> Any:
-    """Convert a value to JSON-compatible types."""
-    if isinstance(value, dict):
-        # `map` takes one stack frame per nesting level, a comprehension two.
-        return dict(zip(map(_format_key, value), map(to_json_types, value.values()), strict=True))
-    if isinstance(value, list | tuple) and not isinstance(value, msgpack.ExtType):
-        return list(map(to_json_types, value))
+    """Convert a value to JSON-compatible types. It may be nested deeper than Python recurses."""
+    root = [value]
+    pending: list[Any] = [root]
+    while pending:
+        parent = pending.pop()
+        for place, part in parent.items() if type(parent) is dict else enumerate(parent):
+            if isinstance(part, dict):
+                parent[place] = _convert_keys(part)
+            elif isinstance(part, list | tuple) and not isinstance(part, msgpack.ExtType):
+                parent[place] = list(part)
+            else:
+                parent[place] = _convert_leaf(part)
+                continue
+            pending.append(parent[place])
+    return root[0]
+
+
+def is_deeper(value: Any, levels: int) -> bool:
+    """Return whether a value has more levels of lists and dicts than this."""
+    parts = [value]
+    for _ in range(levels + 1):
+        if not (parents := [each for each in parts if isinstance(each, dict | list)]):
+            return False
+        parts = [x for each in parents for x in (each.values() if isinstance(each, dict) else each)]
+    return True
+
+
+def _convert_keys(entries: dict[Any, Any]) -> dict[str, Any]:
+    """A key that reads like another, as 1 does like "1", is followed by its type."""
+    converted = {}
+    for key, value in entries.items():
+        text = key
+        if not isinstance(key, str):
+            text = format_value(key)
+            if text in entries or text in converted:
+                text += f" ({type(key).__name__})"
+            while text in entries or text in converted:  # as with several NaNs
+                text += f" {len(converted)}"
+        converted[text] = value
+    return converted
+
+
+def _convert_leaf(value: Any) -> Any:
     if isinstance(value, set):
         return sorted(map(to_json_types, value), key=str)
     if isinstance(value, bytes):
@@ -41,10 +78,6 @@ def format_value(value: Any) -> str:
     if isinstance(value, date | time | timedelta | Decimal | UUID):
         return str(to_json_types(value))
     return json.dumps(to_json_types(value), ensure_ascii=False)
-
-
-def _format_key(key: Any) -> str:
-    return key if isinstance(key, str) else format_value(key)
 
 
 def _is_text(value: bytes) -> bool:

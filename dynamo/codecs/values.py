@@ -3,7 +3,7 @@
 import copyreg
 import json
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import msgpack
 
@@ -105,6 +105,18 @@ def _unpack(payload: bytes, object_hook: Callable[[Any], Any] | None = None) -> 
 
 def _unpack_preemptibly(payload: bytes) -> Any:
     return _unpack(payload, _keep)
+
+
+def open_unpacker(stream: IO[bytes]) -> msgpack.Unpacker:
+    """Return a reader of MSGPACK's format that can skip parts without building them."""
+    return msgpack.Unpacker(
+        stream,
+        strict_map_key=False,
+        ext_hook=unpack_extension,
+        object_pairs_hook=_build_dict,
+        read_size=1 << 16,
+        max_buffer_size=0,  # no limit: a string that is skipped must fit
+    )
 
 
 def _keep(value: Any) -> Any:

@@ -9,7 +9,14 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Concatenate
 
-from dynamo.errors import AccessDenied, InvalidRequest, OutcomeUnknown, Unavailable, UnknownTable
+from dynamo.errors import (
+    AccessDenied,
+    InvalidRequest,
+    OutcomeUnknown,
+    Unavailable,
+    UnknownTable,
+    ValueTooLarge,
+)
 from dynamo.model.system_tables import ITEMS_PREFIX, is_shortened
 from dynamo.model.transactional_regions import Regions
 from dynamo.toolkit.process import offload
@@ -25,7 +32,7 @@ from dynamo.transactions.engine.catalog import (
 from dynamo.transactions.engine.commit import CommitRequest, Target, run_transaction
 from dynamo.transactions.engine.edits import UpdateRejected, hide_expired
 from dynamo.transactions.engine.items import is_hidden
-from dynamo.transactions.engine.ranges import ReadPage, RecordPage
+from dynamo.transactions.engine.ranges import PageTooLarge, ReadPage, RecordPage
 from dynamo.transactions.engine.registers import Resume
 from dynamo.transactions.engine.selection import Query, Scan, open_range
 from dynamo.transactions.engine.snapshot_read import read_together
@@ -65,6 +72,7 @@ from dynamo.transactions.values import LogPage, Record, Update, Written
 
 ACTIONS_MAX = 100
 """Items per transaction. Its mark names them all, and must fit beside the primary's value."""
+_ANY_SIZE = 1 << 30
 
 
 def needs_backfill(info: TableInfo) -> bool:
@@ -228,20 +236,37 @@ class EngineTables:
         return await self.engine.catalog.run(ref, deadline_ms, read)
 
     async def _read_live(
-        self, ref: TableRef, read: ReadPage, size: int, deadline_ms: float
+        self,
+        ref: TableRef,
+        read: ReadPage,
+        size: int,
+        deadline_ms: float,
+        *,
+        size_max: int = _ANY_SIZE,
     ) -> RecordPage:
-        """Read a page, and later those behind it, without the items that have expired."""
-        page, catalog = await read(size, deadline_ms), self.engine.catalog
-        if ref.shows_expired:
-            return page
-        table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
-        if table.expiry and page.records:
+        """Read a page, and later those behind it, without the items that have expired.
+
+        After a page that was too large, `size_max` lets the size double with each page.
+        """
+        page, catalog = None, self.engine.catalog
+        while page is None:
+            try:
+                page = await read(min(size, size_max), deadline_ms)
+            except PageTooLarge as error:
+                size_max = min(min(size, size_max) // 2, error.fitting)
+        table = None
+        if not ref.shows_expired:
+            table = catalog.find(ref) or await catalog.open(ref, deadline_ms)
+        if table and table.expiry and page.records:
             now_ms = self.engine.store.wall_ms()
             live = [each for each in page.records if not is_hidden(ref, table, each.value, now_ms)]
-            page = page._replace(records=live, last_expired=None if live else page.records[-1])
+            page = page._replace(records=live, end=None if live else page.records[-1])
         if page.following is None:
             return page
-        return page._replace(following=partial(self._read_live, ref, page.following))
+        size_max = min(2 * size_max, _ANY_SIZE)
+        return page._replace(
+            following=partial(self._read_live, ref, page.following, size_max=size_max)
+        )
 
     @_repeat_after_rewind
     async def create(self, name: str, spec: TableSpec, regions: Regions = ()) -> TableInfo:
@@ -300,7 +325,7 @@ class EngineTables:
         """Return the first values of a scan, or as many as can be read now."""
         values, deadline_ms = list[Any](), self.engine.store.now_ms() + SAMPLE_TIMEOUT_MS
         read: ReadPage | None = partial(self.read_page, TableRef(name), Scan(None, 0, 1), None)
-        with suppress(Unavailable):
+        with suppress(Unavailable, ValueTooLarge):
             while read is not None and len(values) < SAMPLE_ITEMS:
                 page = await read(SAMPLE_ITEMS - len(values), deadline_ms)
                 values += [record.value for record in page.records]

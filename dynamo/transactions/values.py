@@ -30,8 +30,20 @@ class Replace:
         return self.value
 
 
+class OnFields(NamedTuple):
+    """An update function that reads at most the fields which the table's definition names."""
+
+    fn: Update
+
+    def __call__(self, old: Any) -> Any:
+        return self.fn(old)
+
+
 class Unchecked(NamedTuple):
-    """A restored value. If it is older than an index and invalid for it, the index omits it."""
+    """A restored value. If it is older than an index and invalid for it, the index omits it.
+
+    It may also be older than the limit on its size before compression.
+    """
 
     value: Any
 

@@ -9,7 +9,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from dynamo.codecs.json_view import to_json_types
+from dynamo.codecs.json_view import is_deeper, to_json_types
 from dynamo.errors import (
     Code,
     DynamoError,
@@ -28,6 +28,10 @@ DONE, NOT_APPLIED, WRONG_USAGE, NOT_FOUND, UNKNOWN = range(5)
 """Exit statuses."""
 
 DELETED = "(deleted)"
+INDENTED_LEVELS = 64
+"""A deeper result is printed on one line, because indentation would multiply its size."""
+DECODED_LEVELS = 1024
+"""As deep as MessagePack nests. Deeper JSON is shown as its text."""
 
 START_HINT = (
     "Is the cluster running? Start one with `make run` or `dynamo-node up`, or name a node with "
@@ -37,7 +41,9 @@ START_HINT = (
 
 def print_json(value: dict[str, Any]) -> None:
     """Print the result of a `--json` command."""
-    print_line(json.dumps(to_json_types(value), ensure_ascii=False, indent=2, allow_nan=False))
+    result = to_json_types(value)
+    indent = None if is_deeper(result, INDENTED_LEVELS) else 2
+    print_line(json.dumps(result, ensure_ascii=False, indent=indent, allow_nan=False))
 
 
 def print_text(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
@@ -112,9 +118,11 @@ def make_lenient(codec: Codec) -> Codec:
 
     def decode(payload: bytes) -> Any:
         try:
-            return codec.decode(payload)
+            value = codec.decode(payload)
         except Exception:
             return payload
+        is_too_deep = len(payload) > DECODED_LEVELS and is_deeper(value, DECODED_LEVELS)
+        return payload if is_too_deep else value
 
     return codec._replace(decode=decode)
 

@@ -1,7 +1,7 @@
 """The iterator that queries and scans of transactional tables return, and its cursors.
 
-A cursor holds the last item's keys, its indexed fields and the order of the scan. Its checksum also
-covers what was selected, so it resumes no other query.
+A cursor holds the last item's keys or a bookmark, its indexed fields and the order of the scan. Its
+checksum also covers what was selected, so it resumes no other query.
 """
 
 from collections import deque
@@ -12,6 +12,7 @@ from zlib import crc32
 from dynamo.codecs.codec import V
 from dynamo.codecs.values import MSGPACK, decode_value, encode_value
 from dynamo.errors import CannotDecode, InvalidRequest
+from dynamo.transactions.engine.bookmarks import INVALID_CURSOR, parse_position
 from dynamo.transactions.engine.ranges import ReadPage
 from dynamo.transactions.engine.selection import Query, Scan
 from dynamo.transactions.schema import Field, keep_fields
@@ -48,18 +49,17 @@ class Cursors:
             return Record(*keys, value).with_order(after.order)
         if not isinstance(after, bytes):
             raise InvalidRequest(f"after must be a cursor or a Record, not {type(after).__name__}")
-        problem = "invalid cursor; pass one returned by the same query or scan of this table"
         if after[:1] != _CURSOR_FORMAT or after[-4:] != self._sum(after[:-4]):
-            raise InvalidRequest(problem)
+            raise InvalidRequest(INVALID_CURSOR)
         try:
             if (position := decode_value(MSGPACK, after[1:-4])) is None:
                 return None
             key, sort_key, value, order = position
         except CannotDecode, TypeError, ValueError:
-            raise InvalidRequest(problem) from None
+            raise InvalidRequest(INVALID_CURSOR) from None
         if type(order) is not int:
-            raise InvalidRequest(problem)
-        return Record(*parse_keys(key, sort_key), value).with_order(order)
+            raise InvalidRequest(INVALID_CURSOR)
+        return Record(*parse_position(key, sort_key), value).with_order(order)
 
     def _sum(self, body: bytes) -> bytes:
         chosen = self._selection
@@ -117,11 +117,18 @@ class Records(Generic[V]):
 
     async def more(self) -> bool:
         """Buffer the next record; return False at the end. Raises DynamoError."""
+        return await self._read_on(on_empty_page=lambda end: None)
+
+    async def _read_on(self, *, on_empty_page: Callable[[Record], None]) -> bool:
+        """Like `more`. The callback gets where an empty page has ended, and may raise to stop."""
         size = min(self._remaining, PAGE_ITEMS)
         while self._remaining and not self._buffer and self._read is not None:
             page = await self._read(size, self._start())
             self._read, self._fields = page.following, page.fields or self._fields
             self._buffer.extend(page.records)
+            if page.end is not None and page.following is not None:
+                self._move_behind(page.end)
+                on_empty_page(page.end)
             size = min(4 * size, PAGE_ITEMS)
         return self.ready
 

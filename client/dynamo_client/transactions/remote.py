@@ -143,7 +143,10 @@ class RemoteTables:
             page = await self._call(select(size, after=last), requests.Rows, deadline_ms)
             records = [Record(row.key, row.sort_key, decode(row.value)) for row in page.rows]
             following = page.after and partial(read, page.after)
-            return RecordPage(records, following, page.order, page.fields)
+            end = None
+            if page.after and not records:
+                end = Record(page.after.key, page.after.sort_key, decode(page.after.value))
+            return RecordPage(records, following, page.order, page.fields, end)
 
         value = encode(after.value) if after and selection.index is not None else None
         last = after and requests.Row(after.key, after.sort_key, value)

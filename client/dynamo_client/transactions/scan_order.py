@@ -24,4 +24,5 @@ async def _read_in_order(read: ReadPage, order: int, limit: int, deadline_ms: fl
     page.check_order(order)
     following = page.following and partial(_read_in_order, page.following, page.order)
     records = [each.with_order(page.order) for each in page.records]
-    return page._replace(records=records, following=following)
+    end = page.end and page.end.with_order(page.order)
+    return page._replace(records=records, following=following, end=end)

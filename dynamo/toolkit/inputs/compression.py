@@ -52,6 +52,20 @@ def inflate(data: bytes, size_max: int, form: int = ZLIB) -> bytes:
     return content
 
 
+def inflate_pieces(data: bytes) -> Iterator[bytes]:
+    """Yield the content of one ZLIB stream. Raises ValueError if it is damaged."""
+    decompressor = zlib.decompressobj()
+    while not decompressor.eof:
+        try:
+            piece = decompressor.decompress(data, _PIECE_BYTES)
+        except zlib.error as error:
+            raise ValueError(str(error)) from None
+        if not (piece or decompressor.eof):
+            raise ValueError("the compressed data has the wrong length")
+        data = decompressor.unconsumed_tail
+        yield piece
+
+
 def is_compressed(head: bytes) -> bool:
     """Return whether a file that starts with these four bytes is gzip, Zstandard or ZIP."""
     return head.startswith((_GZIP_START, ZIP_START)) or bool(_ZSTD_START.match(head))

@@ -10,7 +10,8 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from functools import partial
 
 LOOP_BYTES_MAX = 256 << 10
 """The encoded values that one call may handle on the loop: about 15 ms for the densest."""
@@ -35,6 +36,11 @@ class _TooLargeForLoop(BaseException):
 def enable() -> None:
     """Let `compute` use a thread, in this task and in those that it starts."""
     _is_enabled.set(True)
+
+
+def is_enabled() -> bool:
+    """Return whether the caller works for a server, on its loop or in the thread."""
+    return _is_enabled.get()
 
 
 def charge(size: int) -> None:
@@ -63,4 +69,5 @@ async def run_aside[*Arguments, T](
     function: Callable[[*Arguments], T], *arguments: *Arguments
 ) -> T:
     """Call a function in the thread, while the event loop serves other requests."""
-    return await asyncio.get_running_loop().run_in_executor(_WORKER, function, *arguments)
+    call = partial(copy_context().run, function, *arguments)
+    return await asyncio.get_running_loop().run_in_executor(_WORKER, call)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from dynamo.errors import Code, Failure, UnknownTable
 from dynamo.transactions.dynamodb.stored_items import find_item_check
 from dynamo.transactions.engine.background import BackgroundTasks
-from dynamo.transactions.schema import check_name
+from dynamo.transactions.schema import check_name, list_declared_fields
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import Address, pack, unpack
@@ -71,6 +71,8 @@ class OpenTable:
             for index in definition.indexes
         }
         self.expiry = self.info.spec.expiry
+        self.paths = {field.path for field in list_declared_fields(self.info.spec)}
+        """The parts of a value that the indexes and the expiry read."""
         self.item_check = find_item_check(self.info)
         self.log = definition.log.created_ms if definition.log else 0
         self.has_upkeep = bool(self.expiry or self.log or self.indexes)

@@ -32,7 +32,14 @@ from dynamo.transactions.engine.registers import ItemBackoff, Registers
 from dynamo.transactions.schema import LogInfo
 from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.definition import RETENTION_MS
-from dynamo.transactions.storage.envelope import Entry, Envelope, decode_image, pack, unpack
+from dynamo.transactions.storage.envelope import (
+    Entry,
+    Envelope,
+    count_for_page,
+    decode_image,
+    pack,
+    unpack,
+)
 from dynamo.transactions.storage.port import Slot, SortRange, Store, Stored
 from dynamo.transactions.values import LogPage, LogRecord
 from dynamo.util.builtin_types import is_integer
@@ -269,16 +276,19 @@ class LogReader:
         key = build_shard_key(log.table, log.id, shard)
         start = encode_sequence(max((after or 0) + 1, oldest))
         selection = SortRange(key, start, encode_sequence(head.first))
-        found = await self._read_rows(tables.rows, selection, limit, deadline_ms)
+        read = partial(self._read_rows, selection, limit, deadline_ms, skips_expired=after is None)
+        found = await read(tables.rows)
         if tables.rows == layout.LOG and self._store.has_regions and (after or 0) + 1 < head.first:
             latest, _ = await self._find_head(log, shard, deadline_ms)
             if latest != tables:  # the log has just moved, and its old rows are being deleted
-                found = await self._read_rows(latest.rows, selection, limit, deadline_ms)
+                found = await read(latest.rows)
         if not found or found[-1][0] + 1 == head.first:
             found += [each for each in enumerate(head.batch, head.first) if each[0] > (after or 0)]
         first = found[0][0] if found else head.end
         if after is not None and first != after + 1:
             raise _build_too_old(after)
+        images = [each for _, change in found for each in (change.entry.old, change.entry.new)]
+        limit = min(limit, count_for_page(images) // 2)
         records = await offload.compute(
             lambda: [
                 _build_record(sequence, change)
@@ -302,14 +312,41 @@ class LogReader:
         return tables, decode_head(stored)
 
     async def _read_rows(
-        self, rows: str, selection: SortRange, limit: int, deadline_ms: float
+        self,
+        selection: SortRange,
+        limit: int,
+        deadline_ms: float,
+        rows: str,
+        *,
+        skips_expired: bool,
     ) -> list[tuple[int, Change]]:
+        """Return the first rows. Without `skips_expired`, expired ones may hide all others."""
         table = await self._catalog.find_shared(rows)
         page = await self._store.read_page(table, selection, None, limit, deadline_ms)
+        while skips_expired and page.cursor and not page.entries:
+            selection = await self._skip_expired(table, selection, page.upto, deadline_ms)
+            page = await self._store.read_page(table, selection, None, limit, deadline_ms)
         return [
             (int.from_bytes(slot.sort_key), unpack(stored.payload or b"", Change))
             for slot, stored in page.entries
         ]
+
+    async def _skip_expired(
+        self, table: int, selection: SortRange, expired: bytes, deadline_ms: float
+    ) -> SortRange:
+        """Find the oldest row by bisection: rows are numbered without gaps, and expire in order.
+
+        A log has no position among its expired rows, so a reader could not resume there.
+        """
+        low, high = int.from_bytes(expired) + 1, int.from_bytes(selection.stop or b"")
+        while low < high:
+            middle = (low + high) // 2
+            row = Slot(table, selection.key, encode_sequence(middle))
+            if await self._store.get_row(row, deadline_ms) is None:
+                low = middle + 1
+            else:
+                high = middle
+        return selection._replace(start=encode_sequence(low))
 
     async def _look_up(self, log: LogInfo, deadline_ms: float) -> tuple[bool, int]:
         """Return whether a log is disabled, and the lowest sequence number that counts."""

@@ -1,5 +1,6 @@
 """Functions from one envelope to the next. They do no I/O; `registers` writes their results."""
 
+import sys
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -12,16 +13,19 @@ from dynamo.transactions.engine.catalog import ItemLocation, OpenTable, TableRef
 from dynamo.transactions.expiry import check_expiry, has_expired
 from dynamo.transactions.schema import Field, extract_field
 from dynamo.transactions.storage.envelope import (
+    SERVED_BYTES_MAX,
+    UNCOMPRESSED_BYTES_MAX,
     Entry,
     Envelope,
     Intent,
     RowIds,
+    decode_fields,
     decode_image,
     encode_image,
 )
 from dynamo.transactions.storage.index_rows import ROW_ID_BYTES
 from dynamo.transactions.storage.port import Store
-from dynamo.transactions.values import KEEP, Record, Replace, Unchecked, Update, Written
+from dynamo.transactions.values import KEEP, OnFields, Record, Replace, Unchecked, Update, Written
 from dynamo.util.tuples import new_tuple
 
 NONCE_BYTES = 8
@@ -75,7 +79,7 @@ def expire_before(store: Store, item: ItemLocation, envelope: Envelope, fn: Upda
     field = item.table.expiry
     if field is None or type(fn) is not _AfterExpiry:
         return envelope
-    if not has_expired(field, decode_image(envelope.image), store.wall_ms()):
+    if not has_expired(field, decode_fields(envelope.image, [field.path]), store.wall_ms()):
         return envelope
     if not store.is_time_checked():
         raise _TIME_UNCHECKED.error()
@@ -90,7 +94,8 @@ def upgrade(store: Store, item: ItemLocation, envelope: Envelope) -> Envelope:
     table = item.table
     if envelope.generation >= table.generation:
         return envelope
-    value, log, outbox = decode_image(envelope.image), table.definition.log, envelope.outbox
+    value = decode_fields(envelope.image, table.paths)
+    log, outbox = table.definition.log, envelope.outbox
     if (
         log
         and value is not None
@@ -111,19 +116,24 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
     try:
         if isinstance(fn, Replace):
             value, encoded = fn.value, fn.encoded
+        elif type(fn) is OnFields:
+            value = fn(decode_fields(envelope.image, item.table.paths))
         else:
             value = fn(decode_image(envelope.image))
         is_unchecked, check = type(value) is Unchecked, item.table.item_check
+        bytes_max = UNCOMPRESSED_BYTES_MAX if check is None else SERVED_BYTES_MAX
+        if is_unchecked:
+            bytes_max = sys.maxsize
         if is_unchecked or type(value) is Checked:
             value, check = value.value, None
         image = envelope.image
         if value is not KEEP:
-            image = encode_image(value, store.register_bytes, encoded)
+            image = encode_image(value, store.register_bytes, encoded, bytes_max=bytes_max)
         if check is not None and image is not None and value is not KEEP:
             record = Record(item.key, item.slot.sort_key, decode_image(image))
             value = check.conform(item.table.name, record, decode_image(envelope.image))
             if value != record.value:
-                image = encode_image(value, store.register_bytes)
+                image = encode_image(value, store.register_bytes, bytes_max=bytes_max)
         if image == envelope.image:
             if image is None:
                 item.table.check_missing(item.key, item.slot.sort_key)
@@ -132,7 +142,8 @@ def propose(store: Store, item: ItemLocation, envelope: Envelope, fn: Update) ->
             _check_new_expiry(store, item.table.expiry, envelope, value)
         if not item.table.indexes:
             return new_tuple(Proposal, (image, ()))
-        old, new = decode_image(envelope.image), decode_image(image)
+        old = decode_fields(envelope.image, item.table.paths)
+        new = decode_fields(image, item.table.paths)
         for index in () if is_unchecked else item.table.indexes.values():
             index.check_change(old, new)
     except Exception as error:
@@ -207,7 +218,8 @@ def _check_new_expiry(store: Store, field: Field, envelope: Envelope, value: Any
     try:
         check_expiry(field, value, store.wall_ms())
     except InvalidRequest:
-        if extract_field(value, field) != extract_field(decode_image(envelope.image), field):
+        old = decode_fields(envelope.image, [field.path])
+        if extract_field(value, field) != extract_field(old, field):
             raise
 
 

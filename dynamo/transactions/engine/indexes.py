@@ -11,7 +11,7 @@ from itertools import batched
 
 from dynamo.transactions.engine.background import TIMEOUT_MS, BackgroundTasks, run_all
 from dynamo.transactions.engine.catalog import ItemLocation
-from dynamo.transactions.storage.envelope import Envelope, decode_image, pack
+from dynamo.transactions.storage.envelope import Envelope, decode_fields, pack
 from dynamo.transactions.storage.index_rows import GROUP_BYTES, IndexFields, IndexKey, Pointer
 from dynamo.transactions.storage.port import Slot, Store
 
@@ -55,7 +55,8 @@ def _subtract_rows(
     named, indexes = list_named_rows(other), {each.id: each for each in item.table.indexes.values()}
     for (index_id, row_id), image in list_named_rows(envelope).items():
         if (index_id, row_id) not in named and (index := indexes.get(index_id)):
-            key = index.find_key(envelope.long_key or item.slot.key, decode_image(image))
+            value = decode_fields(image, item.table.paths)
+            key = index.find_key(envelope.long_key or item.slot.key, value)
             assert key is not None, "a row is named only for an item in the index"
             yield index, key, row_id
 

@@ -179,7 +179,7 @@ class IntentRecovery:
         segment = Segment(number, total) if items == table.items else Segment()
         while True:
             deadline_ms = store.now_ms() + step_ms
-            entries, cursor = await store.read_page(
+            entries, cursor, _ = await store.read_page(
                 table.items, segment, cursor, _PAGE_ITEMS, deadline_ms
             )
             for slot, (payload, _) in entries:

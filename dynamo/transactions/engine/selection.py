@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from dynamo.codecs.keys import as_key
 from dynamo.errors import InvalidRequest
+from dynamo.transactions.engine.bookmarks import INVALID_CURSOR, parse_bookmark
 from dynamo.transactions.engine.catalog import OpenTable
 from dynamo.transactions.engine.ranges import (
     IndexRange,
@@ -63,18 +64,20 @@ async def open_range(
     after: Record | None,
     deadline_ms: float,
 ) -> ReadPage:
-    """Return the reader of the first page. The keys of `after` must be valid."""
-    fields = None
+    """Return the reader of the first page. `after` has valid keys, or is a bookmark."""
+    fields, bookmark = None, parse_bookmark(after)
     if selection.index is not None:
         table, fields = await _find_index(engine, table, selection.index, deadline_ms)
     if isinstance(selection, Scan):
-        last = after and (shorten_key(after.key), after.sort_key)
+        last = None if bookmark else after and (shorten_key(after.key), after.sort_key)
         segment = Segment(selection.segment, selection.segments, last)
         if fields is None:
-            return ItemRange(engine, table, segment).read
+            return ItemRange(engine, table, segment, bookmark.cursor if bookmark else None).read
         read = await scan_index(engine, table, fields, segment, after, deadline_ms)
         return partial(_read_first, read, fields)
     if fields is None:
+        if bookmark is not None:
+            raise InvalidRequest(INVALID_CURSOR)
         if table.item_check is not None:
             table.item_check.check_query(selection.key, map(as_key, selection.bounds.values()))
         return ItemRange(engine, table, _select_items(selection, after)).read
@@ -82,12 +85,13 @@ async def open_range(
     partition = _encode_key(fields.partition, key) if fields.partition else as_key(key)
     encode = partial(_encode_bound, fields.sort)
     start, stop = find_range(selection.bounds, encode, partial(encode, suffix=b"\x00"))
-    if after is not None:
+    if after is not None and bookmark is None:
         parts = [_encode_part(extract_field(after.value, each), each) for each in fields.sort]
         slot = table.locate(after.key, after.sort_key).slot
         position = join_parts(parts, len(parts)), slot
     rows = SortRange(partition, start, stop, selection.reverse)
-    return partial(_read_first, IndexRange(engine, table, fields, rows, position).read, fields)
+    unread = IndexRange(engine, table, fields, rows, position)
+    return partial(_read_first, unread.resume(bookmark) if bookmark else unread.read, fields)
 
 
 async def _read_first(
@@ -99,11 +103,8 @@ async def _read_first(
 
 def _select_items(query: Query, after: Record | None) -> SortRange:
     start, stop = find_range(query.bounds, as_key)
-    if after is not None and query.reverse:
-        stop = after.sort_key if stop is None else min(stop, after.sort_key)
-    elif after is not None:
-        start = max(start, after.sort_key + b"\x00")
-    return SortRange(shorten_key(query.key), start, stop, query.reverse)
+    whole = SortRange(shorten_key(query.key), start, stop, query.reverse)
+    return whole.behind(after.sort_key if after else None)
 
 
 async def _find_index(

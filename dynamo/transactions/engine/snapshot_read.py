@@ -21,7 +21,7 @@ from dynamo.transactions.engine.items import as_not_applied, is_hidden
 from dynamo.transactions.engine.registers import ItemBackoff
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.errors import TransactionCancelled, TransactionConflict
-from dynamo.transactions.storage.envelope import decode_envelope, decode_image
+from dynamo.transactions.storage.envelope import decode_envelope, decode_together
 from dynamo.transactions.values import KEEP
 
 PASSES_BEFORE_CLAIMING = 4
@@ -71,7 +71,7 @@ async def _read_until_stable(
     for item, (_, image) in zip(items, earlier, strict=True):
         if image is None:
             item.table.check_missing(item.key, item.slot.sort_key)
-    values = await offload.compute(lambda: [decode_image(image) for _, image in earlier])
+    values = await offload.compute(decode_together, [image for _, image in earlier])
     now_ms = store.wall_ms()
     return [
         None if is_hidden(target.table, item.table, value, now_ms) else value

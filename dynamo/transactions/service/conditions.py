@@ -9,7 +9,7 @@ from dynamo.toolkit.process import offload
 from dynamo.transactions.errors import ConditionFailed
 from dynamo.transactions.schema import Field, extract_field
 from dynamo.transactions.service.requests import Change, Reason, compute_etag, decode, encode
-from dynamo.transactions.values import KEEP, Update
+from dynamo.transactions.values import KEEP, OnFields, Update
 
 VALUE_BYTES_MAX = 1 << 20
 """One encoded value of a request. Raising it: decoding holds the node's loop for longer."""
@@ -53,7 +53,8 @@ def build_update(change: Change, field: str) -> Update:
             raise ConditionFailed(old)
         return result
 
-    return update
+    has_conditions = change.exists is not None or change.etag is not None or tests
+    return update if has_conditions or change.returns_old else OnFields(update)
 
 
 def explain(cause: Exception | None) -> Reason | None:

@@ -114,7 +114,7 @@ class Select(_Request, frozen=True):
 
 
 class Rows(Struct, frozen=True):
-    """`after` continues the selection, unless it has ended."""
+    """`after` continues the selection, unless it has ended. `rows` may be empty before that."""
 
     rows: list[Row]
     after: Row | None

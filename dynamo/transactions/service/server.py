@@ -22,8 +22,10 @@ from dynamo.errors import (
     ValueTooLarge,
 )
 from dynamo.messages.permissions import Access, Need
+from dynamo.protocol import PROTOCOL_MAX, V_BOOKMARKS
 from dynamo.records.expiry_times import NEVER
 from dynamo.toolkit.process import offload
+from dynamo.transactions.engine.bookmarks import is_bookmark, parse_position
 from dynamo.transactions.engine.catalog import TableRef
 from dynamo.transactions.engine.commit import CommitRequest, Target
 from dynamo.transactions.engine.ranges import RecordPage
@@ -102,8 +104,15 @@ class Caller(Protocol):
 
 
 class TransactionService:
-    def __init__(self, get_engine: Callable[[], Engine]) -> None:
+    def __init__(
+        self,
+        get_engine: Callable[[], Engine],
+        *,
+        get_protocol: Callable[[], int] = lambda: PROTOCOL_MAX,
+    ) -> None:
+        """`get_protocol` returns the cluster's active version."""
         self._get_engine = get_engine
+        self._get_protocol = get_protocol
         self._open: Counter[str] = Counter()
         self._sweeping = asyncio.Lock()
 
@@ -119,7 +128,7 @@ class TransactionService:
         try:
             async with asyncio.timeout((timeout_ms + GRACE_MS) / 1000):
                 deadline_ms = engine.store.now_ms() + timeout_ms
-                call = _Call(engine, caller, deadline_ms, self._sweeping)
+                call = _Call(engine, caller, deadline_ms, self._sweeping, self._get_protocol())
                 return await call.run(request)
         except TimeoutError:
             late = Failure(Code.DEADLINE_EXCEEDED, "the request took too long; raise its timeout")
@@ -149,7 +158,9 @@ class _Call:
         caller: Caller,
         deadline_ms: float,
         sweeping: asyncio.Lock,
+        protocol: int,
     ) -> None:
+        self._protocol = protocol
         self._engine, self._tables = engine, EngineTables(engine)
         self._caller, self._deadline_ms, self._sweeping = caller, deadline_ms, sweeping
 
@@ -257,7 +268,7 @@ class _Call:
     async def _select(self, request: requests.Select) -> requests.Rows:
         selection, after = admit_select(self._caller, request), None
         if (last := request.after) is not None:
-            keys = _parse_keys(last.key, last.sort_key, "after")
+            keys = _parse_keys(last.key, last.sort_key, "after", parse=parse_position)
             after = Record(*keys, parse_value(last.value, "after"))
         ref, size = TableRef(request.table, request.table_id), _parse_limit(request.limit)
         started_ms = self._engine.store.now_ms()
@@ -271,21 +282,19 @@ class _Call:
                 break
         if page.following is None and len(rows) == len(page.records):
             return requests.Rows(rows, None, page.order, fields)
-        end = page.records[len(rows) - 1] if rows else page.last_expired
-        assert end is not None, "only the last page ends without an item"
+        end = page.records[len(rows) - 1] if rows else page.end
+        assert end is not None, "only the last page has no end"
         value = encode(keep_fields(end.value, fields))
         return requests.Rows(rows, Row(*end[:2], value, page.order), page.order, fields)
 
     async def _fill_page(self, page: RecordPage, size: int, started_ms: float) -> RecordPage:
-        """Read on until the page has an item, because a caller can only resume behind one.
-
-        Once half of the request's time is used, an expired item will do.
-        """
+        """Read on until the page has an item, or half of the request's time is used."""
         now_ms, limit, more = self._engine.store.now_ms, size, page
         while page.following and len(page.records) < size:
             if page.records and now_ms() >= started_ms + PAGE_FILL_MS:
                 break
-            if page.last_expired and 2 * now_ms() >= started_ms + self._deadline_ms:
+            may_end = page.end and (self._protocol >= V_BOOKMARKS or not is_bookmark(page.end))
+            if may_end and 2 * now_ms() >= started_ms + self._deadline_ms:
                 break
             limit = size - len(page.records) if more.records else min(4 * limit, PAGE_ITEMS_MAX)
             more = await page.following(limit, self._deadline_ms)
@@ -415,9 +424,15 @@ def _parse_limit(limit: int) -> int:
     return min(limit, PAGE_ITEMS_MAX)
 
 
-def _parse_keys(key: object, sort_key: object, field: str) -> tuple[bytes, bytes]:
+def _parse_keys(
+    key: object,
+    sort_key: object,
+    field: str,
+    *,
+    parse: Callable[[object, object], tuple[bytes, bytes]] = parse_keys,
+) -> tuple[bytes, bytes]:
     try:
-        return parse_keys(key, sort_key)
+        return parse(key, sort_key)
     except InvalidRequest as error:
         raise type(error)(f"{field}: {error}") from None
 

@@ -1,21 +1,32 @@
 """The register of an item: its value, and all state that must change atomically with it.
 
 An *image* is an encoded value. A register is deleted once its envelope is empty.
+
+A compressed image may expand a thousandfold, and earlier releases stored such values. A server
+therefore expands at most SERVED_BYTES_MAX, and its upkeep decodes only the fields that it needs.
 """
 
 import sys
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
+import msgpack
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.codecs.extension_types import unpack_extension
-from dynamo.codecs.values import MSGPACK, PREEMPTIBLE_MSGPACK, decode_value, encode_value
+from dynamo.codecs.values import (
+    MSGPACK,
+    PREEMPTIBLE_MSGPACK,
+    decode_value,
+    encode_value,
+    open_unpacker,
+)
 from dynamo.errors import CannotDecode, ValueTooLarge, reraise_interrupt
+from dynamo.toolkit.inputs.compression import ExpandsTooFar, inflate, inflate_pieces, join_pieces
 from dynamo.toolkit.process import offload
 from dynamo.transactions.storage.packed_items import pack_item, unpack_item
 from dynamo.util.builtin_types import encode_subclass
@@ -23,10 +34,19 @@ from dynamo.util.builtin_types import encode_subclass
 RowIds = tuple[tuple[int, bytes], ...]
 """(index id, row id) for each index that contains the item."""
 
+UNCOMPRESSED_BYTES_MAX = 4 << 20
+"""A new value in MSGPACK. Raising it: decoding one can take 70 times this much memory."""
+SERVED_BYTES_MAX = 24 << 20
+"""What a node or gateway expands for one read. That is a whole frame, and over the 19 MB that a
+DynamoDB item takes if all its numbers have over a hundred zeros."""
+COMPRESSED_PER_PAGE = 2
+"""The compressed images that a page decodes. Each expands to about half a register or more."""
+
 _COMPRESSED = b"\xc1"
 """No msgpack value starts with this byte."""
 _PACKED = b"\xc1\x01"
 """Starts an image in `packed_items` form. No zlib stream starts with its second byte."""
+_UNLIMITED = sys.maxsize - 1
 _NEXT_IMAGE = b""
 """Stored in place of an entry's new image if that is the next old image, or the item's."""
 _OVERHEAD_BYTES = 148_576
@@ -167,10 +187,17 @@ def decode_envelope(payload: bytes) -> Envelope:
     return replace(envelope, outbox=tuple(outbox))
 
 
-def encode_image(value: Any, register_bytes: int, encoded: bytes | None = None) -> bytes | None:
+def encode_image(
+    value: Any,
+    register_bytes: int,
+    encoded: bytes | None = None,
+    *,
+    bytes_max: int = UNCOMPRESSED_BYTES_MAX,
+) -> bytes | None:
     """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge.
 
-    `encoded` is the value in MSGPACK, if that is at hand.
+    `encoded` is the value in MSGPACK, if that is at hand. `bytes_max` limits that form, unless
+    a register is larger.
     """
     if value is None:
         return None
@@ -179,6 +206,10 @@ def encode_image(value: Any, register_bytes: int, encoded: bytes | None = None) 
     limit = max((register_bytes - _OVERHEAD_BYTES) // 2, register_bytes // 4)
     if len(image) <= limit - _MARGIN_BYTES:
         return image
+    if len(image) > (bytes_max := max(bytes_max, register_bytes)):
+        raise ValueTooLarge(
+            f"the value has {len(image)} bytes before compression; the limit is {bytes_max}"
+        )
     image = min(image, _COMPRESSED + zlib.compress(image), key=len)
     if len(image) > limit - _MARGIN_BYTES and (packed := pack_item(value)) is not None:
         packed = _PACKED + packed
@@ -193,7 +224,7 @@ def encode_image(value: Any, register_bytes: int, encoded: bytes | None = None) 
 
 
 def decode_image(image: bytes | None) -> Any:
-    """Raises CannotDecode."""
+    """Raises CannotDecode, and on a server ValueTooLarge."""
     if image is None:
         return None
     if image[:1] != _COMPRESSED:
@@ -205,7 +236,42 @@ def decode_image(image: bytes | None) -> Any:
                 reraise_interrupt(error)
         return decode_value(MSGPACK, image)
     offload.charge(sys.maxsize)  # only large values are compressed
-    return decode_value(PREEMPTIBLE_MSGPACK, _expand(image))
+    return decode_value(PREEMPTIBLE_MSGPACK, _expand(image, _choose_bytes_max()))
+
+
+def decode_fields(image: bytes | None, paths: Iterable[tuple[str, ...]]) -> Any:
+    """Return a value that has at least an image's parts at these paths. Raises CannotDecode.
+
+    The other parts of a compressed image are skipped in pieces, so it may have any size.
+    """
+    if image is None or image[:1] != _COMPRESSED:
+        return decode_image(image)
+    offload.charge(sys.maxsize)
+    if image.startswith(_PACKED):
+        return decode_value(PREEMPTIBLE_MSGPACK, _expand(image, _UNLIMITED))
+    try:
+        return _read_paths(open_unpacker(join_pieces(inflate_pieces(image[1:]))), [*paths])
+    except (msgpack.UnpackException, RecursionError, TypeError, ValueError) as error:
+        reraise_interrupt(error)
+        raise _foreign_data(error) from None
+
+
+def decode_together(images: Sequence[bytes | None]) -> list[Any]:
+    """Like `decode_image` for each, but a server's limit applies to their sum."""
+    values, bytes_left = [], _choose_bytes_max()
+    for image in images:
+        if image is not None and image[:1] == _COMPRESSED:
+            offload.charge(sys.maxsize)
+            if (bytes_left := bytes_left - len(_expand(image, _choose_bytes_max()))) < 0:
+                raise ValueTooLarge(f"items have over {SERVED_BYTES_MAX} bytes; read fewer at once")
+        values.append(decode_image(image))
+    return values
+
+
+def count_for_page(images: Sequence[bytes | None]) -> int:
+    """Return how many of the first images one page may decode."""
+    compressed = [at for at, image in enumerate(images) if image and image[0] == _COMPRESSED[0]]
+    return compressed[COMPRESSED_PER_PAGE] if len(compressed) > COMPRESSED_PER_PAGE else len(images)
 
 
 def decode_images(images: Sequence[bytes | None]) -> list[Any]:
@@ -235,11 +301,43 @@ def are_small(images: Sequence[bytes], bytes_max: int) -> bool:
     return max(map(len, images)) <= bytes_max and _COMPRESSED not in [each[:1] for each in images]
 
 
+def _choose_bytes_max() -> int:
+    return SERVED_BYTES_MAX if offload.is_enabled() else _UNLIMITED
+
+
 @lru_cache(maxsize=2)  # a write decodes its old and its new image several times
-def _expand(image: bytes) -> bytes:
-    if image.startswith(_PACKED):
-        return pack(unpack_item(image[len(_PACKED) :]))
-    return zlib.decompress(image[1:])
+def _expand(image: bytes, bytes_max: int) -> bytes:
+    try:
+        if image.startswith(_PACKED):
+            return pack(unpack_item(image[len(_PACKED) :], bytes_max))
+        return inflate(image[1:], bytes_max)
+    except ExpandsTooFar:
+        raise ValueTooLarge(
+            f"a stored value has over {bytes_max} bytes, which is more than a server returns; "
+            "read it with `dynamo get` or `dynamo scan` as an administrator, and make it smaller"
+        ) from None
+    except ValueError as error:
+        reraise_interrupt(error)
+        raise _foreign_data(error) from None
+
+
+def _read_paths(unpacker: msgpack.Unpacker, paths: list[tuple[str, ...]]) -> Any:
+    if () in paths:
+        return unpacker.unpack()
+    found: dict[str, Any] = {}
+    try:
+        count = unpacker.read_map_header()
+    except ValueError as error:  # no map, so it has no fields
+        reraise_interrupt(error)
+        unpacker.skip()
+        return found
+    for _ in range(count):
+        name = unpacker.unpack()
+        if rest := [path[1:] for path in paths if path[0] == name]:
+            found[name] = _read_paths(unpacker, rest)
+        else:
+            unpacker.skip()
+    return found
 
 
 def _list_next_images(envelope: Envelope) -> list[bytes | None]:

@@ -17,6 +17,7 @@ from typing import Any
 import msgpack
 
 from dynamo.errors import reraise_interrupt
+from dynamo.toolkit.inputs.compression import inflate
 
 _KINDS = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL")
 _FALSE, _TRUE = len(_KINDS), len(_KINDS) + 1
@@ -40,9 +41,9 @@ def pack_item(value: Any) -> bytes | None:
     return packed
 
 
-def unpack_item(packed: bytes) -> dict[str, Any]:
-    """Invert `pack_item`."""
-    return _Reader([*map(zlib.decompress, msgpack.unpackb(packed))]).read_map()
+def unpack_item(packed: bytes, column_bytes_max: int = 1 << 40) -> dict[str, Any]:
+    """Invert `pack_item`. Raises ExpandsTooFar."""
+    return _Reader([inflate(each, column_bytes_max) for each in msgpack.unpackb(packed)]).read_map()
 
 
 class _Writer:

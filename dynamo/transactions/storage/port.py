@@ -70,6 +70,14 @@ class SortRange(NamedTuple):
     stop: bytes | None = None
     reverse: bool = False
 
+    def behind(self, sort_key: bytes | None) -> SortRange:
+        """Return the part that follows a sort key in the range's order, or with None all."""
+        if sort_key is None:
+            return self
+        if self.reverse:
+            return self._replace(stop=sort_key if self.stop is None else min(self.stop, sort_key))
+        return self._replace(start=max(self.start, sort_key + b"\x00"))
+
 
 class Segment(NamedTuple):
     """One of `total` disjoint parts of a table, optionally behind a (key, sort key)."""
@@ -82,10 +90,12 @@ class Segment(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Registers or rows in key order. `cursor` is None at the end."""
+    """Registers or rows in key order, perhaps none. `cursor` is None at the end."""
 
     entries: list[tuple[Slot, Stored]]
     cursor: bytes | None
+    upto: bytes = b""
+    """With the cursor of a SortRange: the last sort key read, which may be a tombstone's."""
 
 
 class Turns(Protocol):
@@ -258,4 +268,7 @@ class Store(Protocol):
         limit: int,
         deadline_ms: float,
     ) -> Page:
-        """Read up to `limit` entries after `cursor`. Only the last page can be empty."""
+        """Read up to `limit` entries after `cursor`.
+
+        A page that meets only tombstones or empty partitions ends, empty, well before the deadline.
+        """

@@ -67,6 +67,8 @@ TABLE_CHANGE_TIMEOUT_MS = 30_000.0
 DEFAULT_N = 3
 SEEKS_AT_ONCE = 16
 """Partitions searched for a prefix. Raising it saves round trips in sparse indexes."""
+EMPTY_PAGE_MS, EMPTY_PAGE_SHARE = 100.0, 0.25
+"""A page that has found nothing starts no request after this long, or this share of its time."""
 _UNKNOWN_VERSION = 1 << 62
 """Never matches, so the next `swap` fails and returns the register's state."""
 _CUT_OFF = (
@@ -304,17 +306,24 @@ class RetryingStore(Store):
         if scan is not None and cursor is not None:
             scan = scan.resumed(cursor)
         entries: list[tuple[Slot, Stored]] = []
+        now_ms, is_complete = self.now_ms(), False
+        until_ms = now_ms + min(EMPTY_PAGE_MS, EMPTY_PAGE_SHARE * (deadline_ms - now_ms))
         while scan is not None and partition_of_key(scan.span.after) < end:
-            if entries:
-                return Page(entries, encode_cursor(scan.span.edge))
+            if is_complete:
+                edge = scan.span.edge
+                upto = parse_keys_of_item(edge)[1] if isinstance(selection, SortRange) else b""
+                return Page(entries, encode_cursor(edge), upto)
             if isinstance(selection, Segment) and self._get_table(table).regions:
                 entries, scan = await self._read_wide(
                     table, scan, selection.prefix, end, limit, deadline_ms
                 )
             elif isinstance(selection, Segment) and selection.prefix:
-                entries, scan = await self._seek(scan, selection.prefix, end, limit, deadline_ms)
+                entries, scan = await self._seek(
+                    scan, selection.prefix, end, limit, deadline_ms, until_ms=until_ms
+                )
             else:
                 entries, scan = await self._read_entries(table, scan, limit, deadline_ms)
+            is_complete = bool(entries) or self.now_ms() >= until_ms
         return Page(entries, None)
 
     async def _read_wide(
@@ -334,11 +343,19 @@ class RetryingStore(Store):
         return _list_entries(id, table, items), rest
 
     async def _seek(
-        self, scan: RangeScan | None, prefix: bytes, end: int, limit: int, deadline_ms: float
+        self,
+        scan: RangeScan | None,
+        prefix: bytes,
+        end: int,
+        limit: int,
+        deadline_ms: float,
+        *,
+        until_ms: float,
     ) -> tuple[list[tuple[Slot, Stored]], RangeScan | None]:
         """Return the next entries with a prefix in the partitions before `end`, and what remains.
 
         Each partition takes a request, so more are read at once for as long as they have none.
+        The search ends without entries at `until_ms`.
         """
         width = 1
         while scan is not None and (first := partition_of_key(scan.span.after)) < end:
@@ -354,6 +371,8 @@ class RetryingStore(Store):
                 scan = scan.behind(ItemKey(b"") if rest is None else rest.span.after)
                 if entries or rest is not None:
                     return entries, scan
+            if self.now_ms() >= until_ms:
+                return [], scan
             width = min(2 * width, SEEKS_AT_ONCE)
             if scan is not None and width > 2:  # nodes skip partitions that have no rows at all
                 others, rest = await self._read_entries(table, scan, 1, deadline_ms)

@@ -14,7 +14,7 @@ from dynamo.transactions.engine.catalog import ItemLocation
 from dynamo.transactions.engine.wiring import Engine
 from dynamo.transactions.expiry import find_expiry_s
 from dynamo.transactions.storage.definition import Definition, load_field
-from dynamo.transactions.storage.envelope import Envelope, decode_image
+from dynamo.transactions.storage.envelope import Envelope, decode_fields
 from dynamo.transactions.storage.port import Slot
 from dynamo.transactions.upkeep.directory import Directory, LocalTable
 from dynamo.transactions.upkeep.due_items import POLL_S, DueItems
@@ -150,7 +150,8 @@ class Expiries(DueItems):
             return None
         # The intent of a writer that died after its commit has the item's real value.
         images = envelope.image, envelope.intent.image if envelope.intent else None
-        times_s = [find_expiry_s(field, decode_image(image), self._now_s()) for image in images]
+        values = [decode_fields(image, [field.path]) for image in images]
+        times_s = [find_expiry_s(field, value, self._now_s()) for value in values]
         return min((each for each in times_s if each is not None), default=None)
 
     async def _work(self, item: ItemLocation, deadline_ms: float) -> bool:

@@ -281,7 +281,7 @@ class TableLifecycle:
         count, cursor = 0, None
         with suppress(UnknownTable):
             while count <= SWEPT_AT_ONCE_ITEMS:
-                entries, cursor = await self._store.read_page(
+                entries, cursor, _ = await self._store.read_page(
                     items, Segment(), cursor, PAGE_ITEMS, self._deadline_ms()
                 )
                 if cursor is None:
@@ -393,12 +393,20 @@ class TableLifecycle:
             if before is not None and before.state != "deleted":
                 return
             with suppress(UnknownTable):
-                page = await self._store.read_page(id, Segment(), None, 1, self._deadline_ms())
-                if page.entries and before == await self._catalog.read(name, self._deadline_ms()):
+                has_data = await self._has_entries(id)
+                if has_data and before == await self._catalog.read(name, self._deadline_ms()):
                     raise InvalidRequest(
                         f"the table {table} has data that the catalog does not list; "
                         "drop it or choose another name"
                     )
+
+    async def _has_entries(self, table: int) -> bool:
+        cursor = None
+        while True:
+            page = await self._store.read_page(table, Segment(), cursor, 1, self._deadline_ms())
+            if page.entries or page.cursor is None:
+                return bool(page.entries)
+            cursor = page.cursor
 
     async def _delete_head(self, key: bytes, heads: str = layout.HEADS) -> None:
         if heads != layout.HEADS and not await self._store.find_table(heads):

@@ -95,7 +95,7 @@ class _ShardMigration:
         store, cursor = self._store, None
         selection = SortRange(self._key, encode_sequence(first), encode_sequence(end))
         while True:
-            entries, cursor = await store.read_page(
+            entries, cursor, _ = await store.read_page(
                 self._rows, selection, cursor, PAGE_ITEMS, self._deadline_ms()
             )
             rows = [(at._replace(table=self._own_rows), row.payload or b"") for at, row in entries]

@@ -1,7 +1,7 @@
 """Passes over a table that finish what clients left undone. Any number may run at once."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from math import ceil
@@ -32,14 +32,13 @@ from dynamo.transactions.storage.definition import Definition
 from dynamo.transactions.storage.envelope import (
     Envelope,
     decode_envelope,
-    decode_image,
-    load_image,
+    decode_fields,
     unpack,
 )
 from dynamo.transactions.storage.index_rows import Pointer, parse_row_id
 from dynamo.transactions.storage.port import Page, Segment, Slot, Stored
 from dynamo.transactions.upkeep.pacing import FULL_SPEED, Pacer
-from dynamo.transactions.values import KEEP
+from dynamo.transactions.values import KEEP, OnFields
 
 PAGE_ITEMS = 64
 """Items handled at once. Raising it speeds up a backfill at the expense of requests."""
@@ -147,7 +146,7 @@ async def sweep_rows(
 async def expire_item(engine: Engine, item: ItemLocation, deadline_ms: float) -> None:
     """Delete an item if its time has passed."""
     if isinstance(field := item.table.info.spec.expiry, Field):
-        expire = partial(_delete_if_expired, engine, field)
+        expire = OnFields(partial(_delete_if_expired, engine, field))
         await engine.items.write(item, expire, deadline_ms, is_expiry=True)
 
 
@@ -176,8 +175,14 @@ def _is_untidy(engine: Engine, table: OpenTable, envelope: Envelope) -> bool:
         return True
     if (envelope.is_reserved and table.name) or envelope.generation < table.generation:
         return True
+    return _is_any_expired(engine, table, [envelope.image])
+
+
+def _is_any_expired(engine: Engine, table: OpenTable, images: Sequence[bytes | None]) -> bool:
     field = table.info.spec.expiry
-    return isinstance(field, Field) and _has_expired(engine, field, decode_image(envelope.image))
+    return isinstance(field, Field) and any(
+        _has_expired(engine, field, decode_fields(image, [field.path])) for image in images
+    )
 
 
 async def _tidy(
@@ -193,9 +198,8 @@ async def _tidy(
             await engine.recovery.resolve(item, envelope.intent, deadline_ms)
     if envelope.is_reserved and item.table.name:
         await engine.registers.clean(item, edits.unreserve, deadline_ms)
-    field = item.table.info.spec.expiry
     images = envelope.image, envelope.intent.image if envelope.intent else None
-    if field and any([_has_expired(engine, field, await load_image(each)) for each in images]):
+    if await offload.compute(_is_any_expired, engine, item.table, images):
         with refusals:
             await expire_item(engine, item, deadline_ms)
     if envelope.generation < item.table.generation or envelope.outbox or envelope.intent:

@@ -84,7 +84,9 @@ async def serve_transactions(node: Node) -> AsyncIterator[None]:
         offload.enable()
         return node.transactions.get()
 
-    node.transaction_service = TransactionService(begin_request)
+    node.transaction_service = TransactionService(
+        begin_request, get_protocol=lambda: node.status.protocol
+    )
     native = NativeTransactions(node, node.transaction_service)
     node.core.transactions.accept = native.accept
     try:

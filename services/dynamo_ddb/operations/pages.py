@@ -1,11 +1,18 @@
 """Reads pages of a table or an index, for Query, Scan and PartiQL's SELECT."""
 
+import asyncio
+from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 from dynamo.transactions.dynamodb.values import Item, item_size, normalize_item
+from dynamo.transactions.storage.envelope import pack
+from dynamo.transactions.storage.layout import compute_digest
+from dynamo.transactions.table_model import DynamoDBModel
 from dynamo_client import Record
+from dynamo_client.transactions.records import Records
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.errors import ServiceUnavailable, ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
@@ -22,9 +29,32 @@ FETCHED_ITEMS = 64
 """About how many items the store returns at once, for the estimate of a page's memory."""
 TABLE_FETCH_BYTES = 4 << 20
 """The memory of a fetch from a table, which the nodes end at 1 MiB. An index's has no such end."""
+SKIP_TIME_S = 5.0
+"""A page of this age ends among deleted items. Raising it risks the SDKs' timeouts."""
+CURSOR_ATTRIBUTE = "dynamo:cursor"
+"""The only attribute of a `LastEvaluatedKey` at a position that no item's key describes."""
+_RANGE_ID_BYTES = 8
 
 Fetch = Callable[[int], Awaitable[list[Record]]]
 """Returns the next records, up to a count, and none at the end."""
+
+
+class Cursor(NamedTuple):
+    """The content of CURSOR_ATTRIBUTE."""
+
+    range_id: bytes
+    """Identifies the key range, of which a PartiQL statement may have several."""
+    position: bytes
+
+
+Start = Record | Cursor
+
+
+class _OutOfTime(Exception):
+    """A fetch has passed only deleted items, up to `last_key`."""
+
+    def __init__(self, last_key: Item) -> None:
+        self.last_key = last_key
 
 
 class Page(NamedTuple):
@@ -59,6 +89,7 @@ class PageSource:
         self._key_names = self.index.key_names if self.index else table.schema.names
         self._resume: Callable[[Record, int], Fetch] | None = None
         self._on_page_read: Callable[[Record | None], None] | None = None
+        self._started_s = asyncio.get_running_loop().time()
 
     def authorize(self, caller: Caller, keys: KeyRange | None) -> None:
         """Check the grants for a query, or with None for a scan."""
@@ -76,9 +107,14 @@ class PageSource:
                 f"[{', '.join(sorted(missing))}]"
             )
 
-    def parse_start(self, raw: object) -> Record:
+    def parse_start(self, raw: object) -> Start:
         """Return the position of an `ExclusiveStartKey`, whose item need not exist."""
         key = normalize_item(raw)
+        is_cursor = key.keys() == {CURSOR_ATTRIBUTE} != set(self._key_names)
+        if is_cursor and "B" in key[CURSOR_ATTRIBUTE]:
+            content = b64decode(key[CURSOR_ATTRIBUTE]["B"])
+            if len(content) > _RANGE_ID_BYTES:
+                return Cursor(content[:_RANGE_ID_BYTES], content[_RANGE_ID_BYTES:])
         try:
             if key.keys() != set(self._key_names):
                 raise ValidationException("The provided key element does not match the schema")
@@ -90,28 +126,33 @@ class PageSource:
             ) from None
         return Record(*self.table.schema.encode(key), key)
 
-    def is_within(self, keys: KeyRange, start: Record) -> bool:
+    def is_within(self, keys: KeyRange, start: Start) -> bool:
         """Return whether a position lies in the range."""
+        if isinstance(start, Cursor):
+            return start.range_id == _identify_range(keys)
         partition_key, sort_key = self.schema.encode(start.value)
         return partition_key == keys.partition and keys.contains(sort_key)
 
     def query(
-        self, keys: KeyRange, is_reversed: bool, after: Record | None, limit: int | None
+        self, keys: KeyRange, is_reversed: bool, after: Start | None, limit: int | None
     ) -> Fetch:
-        store, key, start, stop = self.table.store, keys.partition, keys.start, keys.stop
+        store = self.table.store
         self._resume = partial(self.query, keys, is_reversed)
-        if self.index is None:
-            return store.query(
-                key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
-            ).take_batch
-        return store.query_index(
-            self.index.name, key, ge=start, lt=stop, reverse=is_reversed, after=after, limit=limit
-        ).take_batch
+        select = store.query if self.index is None else partial(store.query_index, self.index.name)
+        records = select(
+            keys.partition,
+            ge=keys.start,
+            lt=keys.stop,
+            reverse=is_reversed,
+            after=after.position if isinstance(after, Cursor) else after,
+            limit=limit,
+        )
+        return partial(self._fetch, records, keys)
 
     def scan(
         self,
         resume_keys: ResumeKeys,
-        after: Record | None,
+        after: Start | None,
         limit: int | None,
         segment: int = 0,
         segments: int = 1,
@@ -119,11 +160,37 @@ class PageSource:
         """The result raises InvalidRequest if `after` was handed out before a restore."""
         index = self.index.name if self.index else None
         scan = self.table.name, index
-        after = after and resume_keys.recall(scan, after)
-        self._on_page_read = partial(resume_keys.advance, scan, after)
+        start = resume_keys.recall(scan, after) if isinstance(after, Record) else None
+        self._on_page_read = partial(resume_keys.advance, scan, start)
         records = partial(self.table.store.scan, segment=segment, segments=segments, index=index)
-        self._resume = lambda last, rest: records(after=last, limit=rest).take_batch
-        return records(after=after, limit=limit).take_batch
+        self._resume = lambda last, rest: partial(
+            self._fetch, records(after=last, limit=rest), None
+        )
+        position = after.position if isinstance(after, Cursor) else start
+        return partial(self._fetch, records(after=position, limit=limit), None)
+
+    async def _fetch(self, records: Records, keys: KeyRange | None, count: int) -> list[Record]:
+        """Raises _OutOfTime."""
+
+        def check_time(end: Record) -> None:
+            if asyncio.get_running_loop().time() >= self._started_s + SKIP_TIME_S:
+                raise _OutOfTime(self._build_last_key(records, keys, end))
+
+        if records.ready or await records._read_on(on_empty_page=check_time):
+            return await records.take_batch(count)
+        return []
+
+    def _build_last_key(self, records: Records, keys: KeyRange | None, end: Record) -> Item:
+        """Return the deleted item's key if it is known, as it is in a query of the table."""
+        if keys is not None and self.index is None:
+            texts = DynamoDBModel(self.table.info).format_keys(keys.partition, end.sort_key)
+            pairs = zip(self.schema.attributes, texts, strict=False)
+            key = {each.name: {each.type: text} for each, text in pairs}
+            with suppress(ValidationException):  # the deleted item was malformed
+                if self.parse_start(key)[:2] == (keys.partition, end.sort_key):
+                    return key
+        content = _identify_range(keys) + (records.cursor or b"")
+        return {CURSOR_ATTRIBUTE: {"B": b64encode(content).decode()}}
 
     def project(self, item: Item) -> Item:
         """Return the attributes that the source holds."""
@@ -149,10 +216,15 @@ class PageSource:
         load_quickly = self.table.check.load_quickly
         items: list[Item] = []
         count, size, last_key, pacer = 0, 0, None, Pacer()
+        last: tuple[Record, Item] | None = None
         while last_key is None:  # Other requests get a turn after each fetch.
             largest, has_skipped = 0, False
             async with memory.reserve(self._estimate_fetch_bytes(limit)):
-                records = await fetch(FETCHED_ITEMS)
+                try:
+                    records = await fetch(FETCHED_ITEMS)
+                except _OutOfTime as stop:
+                    last_key = stop.last_key if last is None else self._extract_key(last[1])
+                    break
                 for record in records:
                     loaded = load_quickly(record.value, (record.key, record.sort_key))
                     whole, whole_size = loaded or await self.table.load_or_skip(record)
@@ -163,6 +235,7 @@ class PageSource:
                     if project is not None:
                         entry_size = item_size(entry := project(whole))
                     count, size = count + 1, size + entry_size
+                    last = record, entry
                     if whole_size > largest:
                         largest = whole_size
                     if select is None:
@@ -172,7 +245,7 @@ class PageSource:
                     if whole_size >= DENSE_ITEM_BYTES:
                         await pacer.pause()
                     if count == limit or size >= PAGE_BYTES_MAX:
-                        last_key = {name: entry[name] for name in self._key_names}
+                        last_key = self._extract_key(entry)
                         break
             if not records:
                 break
@@ -183,13 +256,20 @@ class PageSource:
         if not count:
             self.table.observe_item_size(0)
         if self._on_page_read is not None:
-            self._on_page_read(None if last_key is None else record)
+            self._on_page_read(last[0] if last and last_key else None)
         if self.table.limits:
             throttling.charge_read(self.table, size, self._is_consistent, self.index)
         if capacity:
             capacity.add_read(self.table, size, self._is_consistent, self.index)
         return Page(items, count, last_key)
 
+    def _extract_key(self, entry: Item) -> Item:
+        return {name: entry[name] for name in self._key_names}
+
     def _estimate_fetch_bytes(self, limit: int | None) -> int:
         estimate = self.table.estimate_read_bytes(min(limit or FETCHED_ITEMS, FETCHED_ITEMS))
         return estimate if self.index else min(estimate, TABLE_FETCH_BYTES)
+
+
+def _identify_range(keys: KeyRange | None) -> bytes:
+    return compute_digest(pack(keys and (keys.partition, keys.start, keys.stop)), _RANGE_ID_BYTES)

@@ -1,12 +1,11 @@
 """Query and Scan."""
 
 from dynamo.transactions.dynamodb.values import Item
-from dynamo_client import Record
 from dynamo_ddb.errors import ValidationException, invalid_parameter
 from dynamo_ddb.expressions import Expressions, KeyRange, matches, parse_expressions, plan_query
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
-from dynamo_ddb.operations.pages import Fetch, PageSource
+from dynamo_ddb.operations.pages import Fetch, PageSource, Start
 
 
 async def query(context: Context, request: Members) -> Members:
@@ -57,7 +56,7 @@ def _parse_segment(request: Members) -> tuple[int, int]:
 
 async def _open_source(
     context: Context, request: Members, expressions: Expressions
-) -> tuple[PageSource, Record | None]:
+) -> tuple[PageSource, Start | None]:
     select, projection = request.get("Select"), expressions.projection
     if select == "SPECIFIC_ATTRIBUTES" and projection is None:
         raise ValidationException(

@@ -24,7 +24,7 @@ from dynamo_ddb.operations import transactions, writes
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.operations.context import Context, Members
 from dynamo_ddb.operations.failures import describe_failure
-from dynamo_ddb.operations.pages import Fetch, PageSource
+from dynamo_ddb.operations.pages import Fetch, PageSource, Start
 from dynamo_ddb.operations.reads import Read, has_duplicates
 from dynamo_ddb.operations.writes import Write
 
@@ -218,10 +218,10 @@ def _query_ranges(
     source: PageSource,
     ranges: Sequence[KeyRange],
     is_reversed: bool,
-    after: Record | None,
+    after: Start | None,
     limit: int | None,
 ) -> Fetch:
-    def open_ranges(after: Record | None) -> Iterator[Fetch]:
+    def open_ranges(after: Start | None) -> Iterator[Fetch]:
         for keys in ranges:
             if after is None or source.is_within(keys, after):
                 yield source.query(keys, is_reversed, after, limit)

@@ -193,7 +193,9 @@ def test_another_client_finishes_a_commit_whose_mark_names_no_keys() -> None:
         store, cursor, found = db.transactions._engines.renew_local().engine.store, None, []
         id = await store.find_table(table)
         while True:
-            entries, cursor = await store.read_page(id, Segment(), cursor, 9, store.now_ms() + 9000)
+            entries, cursor, _ = await store.read_page(
+                id, Segment(), cursor, 9, store.now_ms() + 9000
+            )
             found += [decode_envelope(stored.payload) for _, stored in entries]
             if cursor is None:
                 return found

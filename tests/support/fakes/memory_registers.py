@@ -64,6 +64,8 @@ class MemoryCluster:
 class MemoryStore(Store):
     register_bytes, deletions_kept_ms = 1 << 20, 10_000
     partitions = 1
+    page_rows: int | None = None
+    """If set, deleted rows leave tombstones too, and a page passes at most this many entries."""
 
     def __init__(self, cluster: MemoryCluster, faults: float) -> None:
         self._cluster, self.faults = cluster, faults
@@ -147,7 +149,10 @@ class MemoryStore(Store):
 
     async def delete_row(self, slot: Slot, deadline_ms: float) -> None:
         await self._travel("delete_row", slot.table)
-        self._open(slot.table).pop(slot, None)
+        if self.page_rows is None:
+            self._open(slot.table).pop(slot, None)
+        else:
+            self._open(slot.table)[slot] = ABSENT
 
     async def read_page(
         self,
@@ -163,9 +168,7 @@ class MemoryStore(Store):
             (
                 (slot, stored)
                 for slot, stored in self._open(table).items()
-                if stored.payload is not None
-                and not self._has_expired(slot)
-                and _is_selected(slot, selection)
+                if _is_selected(slot, selection)
                 and (
                     cursor is None or (_order(slot) < cursor if reverse else _order(slot) > cursor)
                 )
@@ -173,10 +176,22 @@ class MemoryStore(Store):
             key=lambda each: _order(each[0]),
             reverse=reverse,
         )
-        entries = found[: self.random.choice([limit, self.random.randint(1, limit)])]
+        live = [
+            at
+            for at, (slot, stored) in enumerate(found)
+            if stored.payload is not None and not self._has_expired(slot)
+        ]
+        taken = live[: self.random.choice([limit, self.random.randint(1, limit)])]
+        end = taken[-1] + 1 if len(taken) < len(live) else len(found)
+        if self.page_rows is not None:
+            end = min(end, self.page_rows)
+        entries = [found[at] for at in taken if at < end]
         self.entries_read += len(entries)
         await self._delay()
-        return Page(entries, _order(entries[-1][0]) if len(entries) < len(found) else None)
+        if end == len(found):
+            return Page(entries, None)
+        last = found[end - 1][0]
+        return Page(entries, _order(last), last.sort_key)
 
     def _open(self, table: int) -> dict[Slot, Stored]:
         if table not in self._cluster.tables:

@@ -55,9 +55,8 @@ async def create(store, name, strong):
 async def read_all(store, table, selection, limit):
     cursor, found = None, []
     while True:
-        entries, cursor = await store.read_page(table, selection, cursor, limit, soon(store))
+        entries, cursor, _ = await store.read_page(table, selection, cursor, limit, soon(store))
         assert len(entries) <= limit
-        assert entries or cursor is None
         found += [(slot.key, slot.sort_key, stored.payload) for slot, stored in entries]
         if cursor is None:
             return found

@@ -12,6 +12,7 @@ from dynamo_node.api.console.data.items import ItemReader
 from dynamo_node.api.console.data.members import Connect
 from dynamo_node.api.console.data.table_list import Listed, TableList
 from dynamo_node.api.console.data.transactions import TransactionReader
+from dynamo_node.api.console.views.values import parse_key
 from dynamo_node.api.node_api import ServedNode
 
 _RESULTS = ("table", "listed", "details", "item", "value", "page", "error")
@@ -26,7 +27,8 @@ class KeyBrowser:
         self._node, self._viewer, self._name = node, viewer, query.get("table")
         self._items = ItemReader(node, connect, viewer.session)
         self._transactions = TransactionReader(connect, node.status.me)
-        self._key, self._sort_key = query.get("key") or None, query.get("sort_key", b"")
+        self._key = parse_key(query.get("key", b"")) or None
+        self._sort_key = parse_key(query.get("sort_key", b""))
         self._index = _decode(query.get("index", b"")) or None
         self._cursor = query.get("cursor", b"")
         self.context: dict[str, Any] = dict.fromkeys(_RESULTS) | {

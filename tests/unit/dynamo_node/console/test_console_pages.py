@@ -5,6 +5,7 @@ import re
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from decimal import Decimal
+from urllib.parse import urlencode
 
 import pytest
 import pytest_asyncio
@@ -218,3 +219,18 @@ async def test_replicas_are_read_after_a_ring_change() -> None:
                 f"/console/keys?table={query}",
                 lambda page: "current" in page.text() and "unreadable" not in page.text(),
             )
+
+
+@pytest.mark.parametrize("key", [b"\xff\x00\n\x7f", rb"\xff\u0041", "é\u202e".encode()])
+async def test_a_key_can_be_typed_as_it_is_shown(
+    console: ConsoleClient, db: Database, key: bytes
+) -> None:
+    name = f"binary-{key.hex()}"
+    await db.create_table(name)
+    await db.table(name).put(key, [b"7", b"\xff"], sort_key=key)
+    listing = await console.get(f"/console/keys?table={name}", lambda page: page.links("sort_key="))
+    linked = await console.get(listing.links("sort_key=")[0])
+    fields = {each["name"]: each["value"] for tag, each in linked.elements if tag == "input"}
+    typed = await console.get(f"/console/keys?{urlencode(fields | {'table': name})}")
+    for page in linked, typed:
+        assert '["7", {"base64": "/w=="}]' in page.text("item")

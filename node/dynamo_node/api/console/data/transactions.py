@@ -26,7 +26,7 @@ from dynamo_node.api.console.data.items import (
 from dynamo_node.api.console.data.members import TIMEOUT_MS, Connect, MemberLink
 
 SELECT_DEADLINE_MS = 2500
-"""The service ends a page only behind an item, so it may have to read every partition."""
+"""The service searches for a page's first item during half of this time."""
 CURSOR_BYTES_MAX = 9 << 10
 """Before Base64. It holds the longest keys of a DynamoDB item and of its index."""
 
@@ -93,7 +93,7 @@ class TransactionReader:
         """List the items of a table or an index, or of one of its keys, from a page's cursor."""
         rows: list[requests.Row] = []
         after, loop = _parse_cursor(cursor), asyncio.get_running_loop()
-        if index is not None and after is not None and after.value is None:
+        if index is not None and after is not None and after.key and after.value is None:
             after = replace(after, value=await self.get(info, after.key, after.sort_key))
             if after.value is None:
                 raise InvalidRequest("the last item shown is gone; start again at the first page")

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from dynamo.errors import CannotDecode, DynamoError
 from dynamo.transactions.expiry import find_expiry_ms
 from dynamo.transactions.service.requests import decode
-from dynamo.transactions.storage.envelope import decode_envelope, decode_image
+from dynamo.transactions.storage.envelope import are_small, decode_envelope, decode_image
 from dynamo.transactions.table_model import DynamoDBModel, TableModel
 from dynamo_node.api.console.views.values import (
     DECODED_BYTES,
@@ -64,7 +64,7 @@ def preview_register(model: TableModel, payload: bytes, now_ms: int) -> Register
         envelope = decode_envelope(payload)
         if envelope.image is None:
             text = "(no value)"
-        elif len(envelope.image) > DECODED_BYTES:
+        elif not are_small([envelope.image], DECODED_BYTES):
             text = "(too large for a preview)"
         else:
             value = decode_image(envelope.image)

@@ -62,6 +62,9 @@ def render_page(name: str, context: dict[str, Any]) -> str:
 
 def _locate_page(name: str, **query: object) -> str:
     path = "/console" if name == "overview" else f"/console/{name}"
+    for field in ("key", "sort_key"):
+        if isinstance(key := query.get(field), bytes):
+            query[field] = values.quote_key(key)
     arguments = urlencode({key: value for key, value in query.items() if value})
     return f"{path}?{arguments}" if arguments else path
 

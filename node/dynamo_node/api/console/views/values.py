@@ -1,12 +1,14 @@
 """Show stored keys and values as text. Unless the table records its codec, this guesses."""
 
 import json
+import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgpack
 
+from dynamo.codecs.json_view import to_json_types
 from dynamo.config import TableConfig
 from dynamo.crdt.documents import list_crdts
 from dynamo.records.codec import decode_document_value
@@ -16,6 +18,9 @@ VALUE_CHARS_SHOWN = 4000
 PREVIEW_CHARS_SHOWN = 120
 DECODED_BYTES = 64 << 10
 """Larger values are shown undecoded, because decoding holds the GIL."""
+
+_ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4})")
+_BLANKS = {code: f"\\x{code:02x}" for code in b"\t\n\r"}
 
 
 class ValueText(NamedTuple):
@@ -27,8 +32,23 @@ class ValueText(NamedTuple):
 
 
 def format_key(key: bytes) -> str:
-    """Return UTF-8 as it is and other bytes as escapes."""
-    return key.decode(errors="backslashreplace")
+    """Return UTF-8 as it is and other bytes as escapes, which `parse_key` reads back."""
+    return quote_key(key).decode(errors="backslashreplace").translate(_BLANKS)
+
+
+def quote_key(key: bytes) -> bytes:
+    """Escape each backslash that `parse_key` would take for the start of an escape."""
+    return _ESCAPE.sub(rb"\\x5c\1", key)
+
+
+def parse_key(typed: bytes) -> bytes:
+    r"""Resolve the escapes that pages show: `\xff` is a byte, and `\u202e` a character."""
+
+    def resolve(match: re.Match[bytes]) -> bytes:
+        code = int(match[1][1:], 16)
+        return bytes([code]) if match[1][:1] == b"x" else chr(code).encode(errors="surrogatepass")
+
+    return _ESCAPE.sub(resolve, typed)
 
 
 def decode_value(
@@ -70,20 +90,12 @@ def _format_msgpack(payload: bytes) -> str:
     if len(payload) > DECODED_BYTES:
         raise ValueError("too large to decode")
     value = msgpack.unpackb(payload, strict_map_key=False, use_list=False, ext_hook=_format_ext)
-    return json.dumps(_to_json_types(value), ensure_ascii=False)
-
-
-def _to_json_types(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {str(_to_json_types(key)): _to_json_types(each) for key, each in value.items()}
-    if isinstance(value, tuple):
-        return list(map(_to_json_types, value))
-    return value if value is None or isinstance(value, str | int | float) else repr(value)
+    return json.dumps(to_json_types(value), ensure_ascii=False)
 
 
 def _format_ext(code: int, data: bytes) -> str:
     """The client's own extensions are text, such as `decimal:19.90`."""
-    return format_key(data)
+    return data.decode(errors="backslashreplace")
 
 
 def shorten(text: str, length: int) -> str:
