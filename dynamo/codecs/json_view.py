@@ -44,7 +44,7 @@ def is_deeper(value: Any, levels: int) -> bool:
 
 def _convert_keys(entries: dict[Any, Any]) -> dict[str, Any]:
     """A key that reads like another, as 1 does like "1", is followed by its type."""
-    converted = {}
+    converted: dict[str, Any] = {}
     for key, value in entries.items():
         text = key
         if not isinstance(key, str):

@@ -1,6 +1,7 @@
 """The arguments and results of reads and writes."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
@@ -30,7 +31,8 @@ class Replace:
         return self.value
 
 
-class OnFields(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class OnFields:
     """An update function that reads at most the fields which the table's definition names."""
 
     fn: Update

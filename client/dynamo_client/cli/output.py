@@ -4,6 +4,7 @@ The result goes to stdout, everything else to stderr.
 """
 
 import json
+import re
 import sys
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
@@ -20,7 +21,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.toolkit.terminal import escape_controls
-from dynamo_client.codecs import CODECS, MSGPACK, RAW, Codec
+from dynamo_client.codecs import CODECS, JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 
@@ -32,6 +33,8 @@ INDENTED_LEVELS = 64
 """A deeper result is printed on one line, because indentation would multiply its size."""
 DECODED_LEVELS = 1024
 """As deep as MessagePack nests. Deeper JSON is shown as its text."""
+_SURROGATES = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
+"""JSON can hold these, and UTF-8 cannot. The others stand for the bytes of a file's name."""
 
 START_HINT = (
     "Is the cluster running? Start one with `make run` or `dynamo-node up`, or name a node with "
@@ -57,6 +60,8 @@ def print_text(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
 def print_line(line: str, *, flush: bool = False) -> None:
     """Print a result. A terminal gets control characters escaped; a pipe gets the exact text."""
     is_terminal = sys.stdout is not None and sys.stdout.isatty()
+    if not line.isascii():
+        line = _SURROGATES.sub(lambda match: escape_controls(match[0]), line)
     print(escape_controls(line) if is_terminal else line, flush=flush)
 
 
@@ -121,8 +126,7 @@ def make_lenient(codec: Codec) -> Codec:
             value = codec.decode(payload)
         except Exception:
             return payload
-        is_too_deep = len(payload) > DECODED_LEVELS and is_deeper(value, DECODED_LEVELS)
-        return payload if is_too_deep else value
+        return payload if codec is JSON and is_deeper(value, DECODED_LEVELS) else value
 
     return codec._replace(decode=decode)
 

@@ -239,7 +239,7 @@ def decode_image(image: bytes | None) -> Any:
     return decode_value(PREEMPTIBLE_MSGPACK, _expand(image, _choose_bytes_max()))
 
 
-def decode_fields(image: bytes | None, paths: Iterable[tuple[str, ...]]) -> Any:
+def decode_fields(image: bytes | None, paths: Iterable[Sequence[str]]) -> Any:
     """Return a value that has at least an image's parts at these paths. Raises CannotDecode.
 
     The other parts of a compressed image are skipped in pieces, so it may have any size.
@@ -250,7 +250,8 @@ def decode_fields(image: bytes | None, paths: Iterable[tuple[str, ...]]) -> Any:
     if image.startswith(_PACKED):
         return decode_value(PREEMPTIBLE_MSGPACK, _expand(image, _UNLIMITED))
     try:
-        return _read_paths(open_unpacker(join_pieces(inflate_pieces(image[1:]))), [*paths])
+        unpacker = open_unpacker(join_pieces(inflate_pieces(image[1:])))
+        return _read_paths(unpacker, [*map(tuple, paths)])
     except (msgpack.UnpackException, RecursionError, TypeError, ValueError) as error:
         reraise_interrupt(error)
         raise _foreign_data(error) from None

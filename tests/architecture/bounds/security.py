@@ -32,6 +32,17 @@ SECURITY: tuple[Bound, ...] = (
         f"{_SERVICE_TEST}::test_sizes_of_requests_and_replies",
     ),
     Bound(
+        "a transactional value before compression, and what a node or gateway expands for a read",
+        (
+            "dynamo.transactions.storage.envelope:UNCOMPRESSED_BYTES_MAX",
+            "dynamo.transactions.storage.envelope:SERVED_BYTES_MAX",
+        ),
+        "ValueTooLarge",
+        "",
+        "tests/unit/dynamo_client/transactions/test_compressible_values.py"
+        "::test_every_kind_of_write_refuses_a_large_compressible_value",
+    ),
+    Bound(
         "users, roles, grants and access keys",
         ("dynamo.security.replication:POLICY_BYTES_MAX",),
         "InvalidRequest for additions; removals always work",

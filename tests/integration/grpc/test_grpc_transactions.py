@@ -10,7 +10,9 @@ import grpc
 import pytest
 from grpc_status import rpc_status
 
+from dynamo.transactions.service import server
 from dynamo.transactions.service.requests import Row
+from dynamo.transactions.storage import retrying
 from dynamo.transactions.storage.envelope import pack, unpack
 from dynamo_client import Database, connect
 from dynamo_node import LocalCluster
@@ -267,6 +269,25 @@ async def test_the_elements_of_all_values_are_counted_first(
         assert "limit is 100" in (await refusal(stub.Write(write(action))))[1]
     large = {"list_value": {"values": [{"double_value": 0.5}] * 50}}
     assert (await stub.Write(write({"item": name("a"), "put": large}))).committed
+
+
+async def test_an_empty_page_has_a_token(
+    both: tuple[Any, Database], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stub, db = both
+    people, names = db.transactions.table("people"), [f"{number:03}" for number in range(300)]
+    await people.batch_put([("k", 1, None, name) for name in names])
+    await people.batch_delete([("k", name) for name in names[:-1]])
+
+    async def keep_first(call: object, page: object, *_: object) -> object:
+        return page
+
+    monkeypatch.setattr(retrying, "EMPTY_PAGE_MS", 0)
+    monkeypatch.setattr(server._Call, "_fill_page", keep_first)
+    query = pb.TxQueryRequest(table="people", key={"string_value": "k"})
+    for call, request in (stub.Query, query), (stub.Scan, pb.TxScanRequest(table="people")):
+        assert not (await call(request)).items
+        assert await read_keys(call, request) == [b"k"]
 
 
 async def test_a_page_token_continues_only_its_own_request(both: tuple[Any, Database]) -> None:

@@ -69,7 +69,7 @@ def test_other_values_are_not_packed(value):
 def test_the_densest_items_leave_room_for_the_largest_mark(kinds, mean_bytes, members, as_list):
     item = DenseItems(0, kinds, mean_bytes, members).build(as_list=as_list)
     assert 0.9 * MAX_ITEM_BYTES < item_size(item) <= MAX_ITEM_BYTES
-    assert len(encode_image(item, 1 << 20)) <= 440_000
+    assert len(encode_image(item, 1 << 20, bytes_max=envelope.SERVED_BYTES_MAX)) <= 440_000
 
 
 @pytest.mark.slow

@@ -14,10 +14,12 @@ from processes.cluster_process import until
 
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
+from dynamo.transactions.service import server
+from dynamo.transactions.storage import retrying
 from dynamo_client import RAW, Database, connect
 from dynamo_node import LocalCluster
 from dynamo_node.api.console.access import Viewer
-from dynamo_node.api.console.data import monitor
+from dynamo_node.api.console.data import monitor, transactions
 from dynamo_node.api.console.data.items import PAGE_ITEMS
 from dynamo_node.api.console.data.members import MemberDialer
 from dynamo_node.api.console.views.rendering import PAGES
@@ -234,3 +236,23 @@ async def test_a_key_can_be_typed_as_it_is_shown(
     typed = await console.get(f"/console/keys?{urlencode(fields | {'table': name})}")
     for page in linked, typed:
         assert '["7", {"base64": "/w=="}]' in page.text("item")
+
+
+async def test_an_empty_page_leads_to_the_next(
+    console: ConsoleClient, db: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await db.transactions.create_table("jobs")
+    jobs, names = db.transactions.table("jobs"), [f"{number:03}" for number in range(300)]
+    await jobs.batch_put([("queue", "waiting", None, name) for name in names])
+    await jobs.batch_delete([("queue", name) for name in names[:-1]])
+
+    async def keep_first(call: object, page: object, *_: object) -> object:
+        return page
+
+    monkeypatch.setattr(retrying, "EMPTY_PAGE_MS", 0)
+    monkeypatch.setattr(server._Call, "_fill_page", keep_first)
+    monkeypatch.setattr(transactions, "SCAN_TIME_S", -1)
+    page = await console.get("/console/keys?table=jobs", lambda page: page.text("items"))
+    assert "continues on the next page" in page.text("items")
+    while "waiting" not in page.text("items"):
+        page = await console.get(page.links("cursor=")[0], lambda page: page.text("items"))

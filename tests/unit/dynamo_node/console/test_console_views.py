@@ -94,7 +94,11 @@ def test_replicas_are_compared_with_their_merge() -> None:
 @pytest.mark.parametrize(
     ("payload", "text", "encoding"),
     [
-        (msgpack.packb({(1, 2): [b"\xff", None]}), '{"[1, 2]": ["b\'\\\\xff\'", null]}', "msgpack"),
+        (
+            msgpack.packb({(1, 2): [b"\xff", None]}),
+            '{"[1, 2]": [{"base64": "/w=="}, null]}',
+            "msgpack",
+        ),
         (b'{"json": true}', '{"json": true}', "text"),
         (b"", "", "text"),
         (b"\xc1\xff", "c1 ff", "bytes"),
