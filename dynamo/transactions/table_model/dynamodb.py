@@ -1,8 +1,7 @@
 """A DynamoDB table. Items are shown in DynamoDB JSON, which keeps every type and digit."""
 
-from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 from dynamo.errors import InvalidRequest
@@ -11,8 +10,8 @@ from dynamo.transactions.dynamodb.errors import DynamoDBError
 from dynamo.transactions.dynamodb.plain import convert_fields, looks_typed
 from dynamo.transactions.dynamodb.stored_items import ItemCheck
 from dynamo.transactions.dynamodb.values import Item, normalize_item
-from dynamo.transactions.dynamodb.values.numbers import normalize_number
-from dynamo.transactions.schema import BackfillProgress, Field, TableInfo, decode_number
+from dynamo.transactions.dynamodb.values.keys import format_key_value
+from dynamo.transactions.schema import BackfillProgress, Field, TableInfo
 from dynamo.transactions.table_model.description import (
     Description,
     FieldDescription,
@@ -51,7 +50,9 @@ class DynamoDBModel(TableModel):
 
     def format_keys(self, key: bytes, sort_key: bytes) -> tuple[str, str]:
         partition, sort = self.schema.partition, self.schema.sort
-        return _format_key(key, partition.type), _format_key(sort_key, sort.type if sort else "S")
+        return format_key_value(key, partition.type), format_key_value(
+            sort_key, sort.type if sort else "S"
+        )
 
     def build_item(self, value: Any, keys: tuple[str | bytes, str | bytes] | None = None) -> Record:
         """Check an item in DynamoDB JSON or plain JSON as PutItem does.
@@ -140,10 +141,3 @@ def _decode_text(key: str | bytes) -> str:
         return key if isinstance(key, str) else key.decode()
     except UnicodeDecodeError:
         raise InvalidRequest(f"the key {key!r:.100} is not text; give it in Base64") from None
-
-
-def _format_key(key: bytes, type: str) -> str:
-    if type == "N":
-        with suppress(ArithmeticError, LookupError, ValueError, DynamoDBError):  # a malformed key
-            return normalize_number(str(decode_number(key)))
-    return key.decode(errors="backslashreplace") if type != "B" else b64encode(key).decode()

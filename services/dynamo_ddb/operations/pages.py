@@ -5,14 +5,14 @@ from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from hashlib import blake2b
 from typing import NamedTuple
 
+import msgspec
+
 from dynamo.transactions.dynamodb.values import Item, item_size, normalize_item
-from dynamo.transactions.storage.envelope import pack
-from dynamo.transactions.storage.layout import compute_digest
-from dynamo.transactions.table_model import DynamoDBModel
-from dynamo_client import Record
-from dynamo_client.transactions.records import Records
+from dynamo.transactions.dynamodb.values.keys import format_key_value
+from dynamo_client import Record, Records
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.errors import ServiceUnavailable, ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
@@ -183,9 +183,10 @@ class PageSource:
     def _build_last_key(self, records: Records, keys: KeyRange | None, end: Record) -> Item:
         """Return the deleted item's key if it is known, as it is in a query of the table."""
         if keys is not None and self.index is None:
-            texts = DynamoDBModel(self.table.info).format_keys(keys.partition, end.sort_key)
-            pairs = zip(self.schema.attributes, texts, strict=False)
-            key = {each.name: {each.type: text} for each, text in pairs}
+            pairs = zip(self.schema.attributes, (keys.partition, end.sort_key), strict=False)
+            key = {
+                each.name: {each.type: format_key_value(part, each.type)} for each, part in pairs
+            }
             with suppress(ValidationException):  # the deleted item was malformed
                 if self.parse_start(key)[:2] == (keys.partition, end.sort_key):
                     return key
@@ -272,4 +273,5 @@ class PageSource:
 
 
 def _identify_range(keys: KeyRange | None) -> bytes:
-    return compute_digest(pack(keys and (keys.partition, keys.start, keys.stop)), _RANGE_ID_BYTES)
+    bounds = msgspec.msgpack.encode(keys and (keys.partition, keys.start, keys.stop))
+    return blake2b(bounds, digest_size=_RANGE_ID_BYTES).digest()

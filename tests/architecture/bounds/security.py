@@ -39,7 +39,7 @@ SECURITY: tuple[Bound, ...] = (
         ),
         "ValueTooLarge",
         "",
-        "tests/unit/dynamo_client/transactions/test_compressible_values.py"
+        "unit/dynamo_client/transactions/test_compressible_values.py"
         "::test_every_kind_of_write_refuses_a_large_compressible_value",
     ),
     Bound(

@@ -1,14 +1,22 @@
 """Key schemas, the rules for key values, and their order-preserving encoding."""
 
+from base64 import b64encode
 from binascii import a2b_base64
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 
-from dynamo.transactions.dynamodb.errors import EmptyKey, ValidationException, invalid_parameter
+from dynamo.transactions.dynamodb.errors import (
+    DynamoDBError,
+    EmptyKey,
+    ValidationException,
+    invalid_parameter,
+)
 from dynamo.transactions.dynamodb.values.model import Item, Value, type_of
+from dynamo.transactions.dynamodb.values.numbers import normalize_number
 from dynamo.transactions.dynamodb.values.size import value_size
-from dynamo.transactions.schema import encode_number
+from dynamo.transactions.schema import decode_number, encode_number
 from dynamo.transactions.storage.composite_keys import join_parts, join_range
 
 MAX_PARTITION_KEY_BYTES = 2048
@@ -20,6 +28,14 @@ def encode_key_value(value: Value) -> bytes:
     if "S" in value:
         return str.encode(value["S"])
     return encode_number(value["N"]) if "N" in value else a2b_base64(value["B"])
+
+
+def format_key_value(key: bytes, type: str) -> str:
+    """Return the content of the value that `encode_key_value` turned into these bytes."""
+    if type == "N":
+        with suppress(ArithmeticError, LookupError, ValueError, DynamoDBError):  # a malformed key
+            return normalize_number(str(decode_number(key)))
+    return key.decode(errors="backslashreplace") if type != "B" else b64encode(key).decode()
 
 
 @dataclass(frozen=True)

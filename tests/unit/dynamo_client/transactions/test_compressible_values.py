@@ -10,6 +10,7 @@ from fakes.memory_registers import EPOCH_MS, MemoryCluster, MemoryStore, read_wh
 from hypothesis import given
 from hypothesis import strategies as st
 from scenarios.transaction_simulation.service import Administrator
+from timing.virtual_loop import passing
 
 from dynamo.codecs.values import MSGPACK
 from dynamo.errors import CannotDecode, ValueTooLarge
@@ -128,7 +129,7 @@ async def test_a_node_maintains_a_larger_stored_value_without_expanding_it(monke
     assert [each.key async for each in table.query_index("by-kind", "grid")] == [b"expired"]
     with pytest.raises(ValueTooLarge, match="dynamo get"):
         await asyncio.create_task(on_node(requests.Get(requests.Item("t", b"expired"))))
-    await asyncio.sleep(200)
+    await passing(200)
     with peak_below(UNCOMPRESSED_BYTES_MAX):
         await asyncio.create_task(on_node(requests.Sweep("t")))
     assert not cluster.list_live("tx.t")
@@ -170,7 +171,7 @@ async def test_a_page_expands_few_values_at_once(monkeypatch):
     ):
         assert sorted([each.sort_key async for each in records]) == names
     assert max(counts) == envelope.COMPRESSED_PER_PAGE
-    await asyncio.sleep(5)
+    await passing(5)
     (log,) = await client.list_logs("t")
     assert [each.sort_key for each in await read_whole_log(client, log)] == names
     pages = [await client.read_log(log, shard) for shard in range(log.shards)]

@@ -1,11 +1,11 @@
 """Queries, scans and logs get past any number of tombstones, though every attempt is cut short."""
 
-import asyncio
 from random import Random
 
 import pytest
 from fakes.memory_registers import MemoryCluster, MemoryStore, virtually
 from scenarios.transaction_simulation.service import Administrator, serve
+from timing.virtual_loop import passing
 
 from dynamo.errors import CursorTooOld, InvalidRequest, Unavailable
 from dynamo.protocol import V_BOOKMARKS
@@ -49,7 +49,7 @@ async def fill(client, seed):
     for name, head in zip(kept, heads[:2], strict=False):
         for kind in "ba" * 12:
             await table.put("queue", {"kind": kind, "rank": head}, sort_key=name)
-    await asyncio.sleep(5)  # index rows are deleted in the background
+    await passing(5)  # index rows are deleted in the background
     return table
 
 
@@ -136,10 +136,10 @@ async def test_a_log_finds_its_oldest_record_without_reading_the_expired_ones():
     await client.create_table("jobs", change_log=True)
     (log,), store = await client.list_logs("jobs"), cluster.stores[client]
     for first, count in (0, 300), (300, 5):
-        await asyncio.sleep(RETENTION_MS / 1000 - 5 if first else 0)
+        await passing(RETENTION_MS / 1000 - 5 if first else 0)
         for number in range(first, first + count):
             await client.table("jobs").put("k", number)
-        await asyncio.sleep(10)
+        await passing(10)
     store.page_rows = 8
     store.requests.clear()
     pages = [await client.read_log(log, shard) for shard in range(log.shards)]
