@@ -1,6 +1,7 @@
 """The arguments and results of reads and writes."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeAlias
 
 from dynamo.codecs.codec import MaybeV, V
@@ -30,8 +31,21 @@ class Replace:
         return self.value
 
 
+@dataclass(frozen=True, slots=True)
+class OnFields:
+    """An update function that reads at most the fields which the table's definition names."""
+
+    fn: Update
+
+    def __call__(self, old: Any) -> Any:
+        return self.fn(old)
+
+
 class Unchecked(NamedTuple):
-    """A restored value. If it is older than an index and invalid for it, the index omits it."""
+    """A restored value. If it is older than an index and invalid for it, the index omits it.
+
+    It may also be older than the limit on its size before compression.
+    """
 
     value: Any
 

@@ -4,12 +4,13 @@ The result goes to stdout, everything else to stderr.
 """
 
 import json
+import re
 import sys
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from dynamo.codecs.json_view import to_json_types
+from dynamo.codecs.json_view import is_deeper, to_json_types
 from dynamo.errors import (
     Code,
     DynamoError,
@@ -20,7 +21,7 @@ from dynamo.errors import (
     Unavailable,
 )
 from dynamo.toolkit.terminal import escape_controls
-from dynamo_client.codecs import CODECS, MSGPACK, RAW, Codec
+from dynamo_client.codecs import CODECS, JSON, MSGPACK, RAW, Codec
 from dynamo_client.database import Database
 from dynamo_client.errors import NoNodeAnswered, NotFound, OutcomeUnknown, Siblings
 
@@ -28,6 +29,12 @@ DONE, NOT_APPLIED, WRONG_USAGE, NOT_FOUND, UNKNOWN = range(5)
 """Exit statuses."""
 
 DELETED = "(deleted)"
+INDENTED_LEVELS = 64
+"""A deeper result is printed on one line, because indentation would multiply its size."""
+DECODED_LEVELS = 1024
+"""As deep as MessagePack nests. Deeper JSON is shown as its text."""
+_SURROGATES = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
+"""JSON can hold these, and UTF-8 cannot. The others stand for the bytes of a file's name."""
 
 START_HINT = (
     "Is the cluster running? Start one with `make run` or `dynamo-node up`, or name a node with "
@@ -37,7 +44,9 @@ START_HINT = (
 
 def print_json(value: dict[str, Any]) -> None:
     """Print the result of a `--json` command."""
-    print_line(json.dumps(to_json_types(value), ensure_ascii=False, indent=2, allow_nan=False))
+    result = to_json_types(value)
+    indent = None if is_deeper(result, INDENTED_LEVELS) else 2
+    print_line(json.dumps(result, ensure_ascii=False, indent=indent, allow_nan=False))
 
 
 def print_text(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
@@ -51,6 +60,8 @@ def print_text(lines: Iterable[str], notes: Iterable[str] = ()) -> None:
 def print_line(line: str, *, flush: bool = False) -> None:
     """Print a result. A terminal gets control characters escaped; a pipe gets the exact text."""
     is_terminal = sys.stdout is not None and sys.stdout.isatty()
+    if not line.isascii():
+        line = _SURROGATES.sub(lambda match: escape_controls(match[0]), line)
     print(escape_controls(line) if is_terminal else line, flush=flush)
 
 
@@ -112,9 +123,10 @@ def make_lenient(codec: Codec) -> Codec:
 
     def decode(payload: bytes) -> Any:
         try:
-            return codec.decode(payload)
+            value = codec.decode(payload)
         except Exception:
             return payload
+        return payload if codec is JSON and is_deeper(value, DECODED_LEVELS) else value
 
     return codec._replace(decode=decode)
 

@@ -5,6 +5,7 @@ import re
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from decimal import Decimal
+from urllib.parse import urlencode
 
 import pytest
 import pytest_asyncio
@@ -13,10 +14,12 @@ from processes.cluster_process import until
 
 from dynamo.model.types import NodeId
 from dynamo.security.principals import Credentials
+from dynamo.transactions.service import server
+from dynamo.transactions.storage import retrying
 from dynamo_client import RAW, Database, connect
 from dynamo_node import LocalCluster
 from dynamo_node.api.console.access import Viewer
-from dynamo_node.api.console.data import monitor
+from dynamo_node.api.console.data import monitor, transactions
 from dynamo_node.api.console.data.items import PAGE_ITEMS
 from dynamo_node.api.console.data.members import MemberDialer
 from dynamo_node.api.console.views.rendering import PAGES
@@ -218,3 +221,38 @@ async def test_replicas_are_read_after_a_ring_change() -> None:
                 f"/console/keys?table={query}",
                 lambda page: "current" in page.text() and "unreadable" not in page.text(),
             )
+
+
+@pytest.mark.parametrize("key", [b"\xff\x00\n\x7f", rb"\xff\u0041", "é\u202e".encode()])
+async def test_a_key_can_be_typed_as_it_is_shown(
+    console: ConsoleClient, db: Database, key: bytes
+) -> None:
+    name = f"binary-{key.hex()}"
+    await db.create_table(name)
+    await db.table(name).put(key, [b"7", b"\xff"], sort_key=key)
+    listing = await console.get(f"/console/keys?table={name}", lambda page: page.links("sort_key="))
+    linked = await console.get(listing.links("sort_key=")[0])
+    fields = {each["name"]: each["value"] for tag, each in linked.elements if tag == "input"}
+    typed = await console.get(f"/console/keys?{urlencode(fields | {'table': name})}")
+    for page in linked, typed:
+        assert '["7", {"base64": "/w=="}]' in page.text("item")
+
+
+async def test_an_empty_page_leads_to_the_next(
+    console: ConsoleClient, db: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await db.transactions.create_table("jobs")
+    jobs, names = db.transactions.table("jobs"), [f"{number:03}" for number in range(300)]
+    await jobs.batch_put([("queue", "waiting", None, name) for name in names])
+    await jobs.batch_delete([("queue", name) for name in names[:-1]])
+
+    async def keep_first(call: object, page: object, *_: object) -> object:
+        return page
+
+    monkeypatch.setattr(retrying, "EMPTY_PAGE_MS", 0)
+    monkeypatch.setattr(server._Call, "_fill_page", keep_first)
+    monkeypatch.setattr(transactions, "SCAN_TIME_S", -1)
+    page = await console.get("/console/keys?table=jobs", lambda page: page.text("items"))
+    assert "continues on the next page" in page.text("items")
+    while "waiting" not in page.text("items"):
+        page = await console.get(page.links("cursor=")[0], lambda page: page.text("items"))
