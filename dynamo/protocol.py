@@ -30,6 +30,7 @@ FIXED_FINGERPRINT_PROTOCOL: Final = 13
 # The version that added each feature. Compare a version with these names, never with a number.
 # Each comment says whose version decides: the link's, the cluster's, or both.
 V_REQUEST_CHECKS: Final = 19  # cluster: the id of an idempotency key also identifies its request
+V_HINT_BATCHES: Final = 19  # link: hints are delivered in batches, and offered by digest
 V_FORMER_TTLS: Final = 19  # cluster: a table remembers its earlier TTLs
 
 

@@ -59,6 +59,7 @@ from dynamo.messages.events import (
     Send,
     Source,
 )
+from dynamo.messages.hints import HINT_BATCH
 from dynamo.messages.kv import REPLICA_PUT, REPLICA_REFUSED, PackedLeaves, ReplicaRefused
 from dynamo.messages.registry import SPECS, Message
 from dynamo.messages.strong import ACCEPT_BATCH, ACCEPT_REQUEST, RESERVE_ACCEPT
@@ -89,7 +90,9 @@ from dynamo.security.replication import PolicyService
 _TRANSFER_ID_OFFSET = 1 << 31
 """Keeps the request ids of transfers apart from those of the kernel."""
 
-_WRITE_KINDS = frozenset([REPLICA_PUT, REPLICA_PUTS, ACCEPT_REQUEST, ACCEPT_BATCH, RESERVE_ACCEPT])
+_WRITE_KINDS = frozenset(
+    [REPLICA_PUT, REPLICA_PUTS, HINT_BATCH, ACCEPT_REQUEST, ACCEPT_BATCH, RESERVE_ACCEPT]
+)
 _VECTOR_KINDS = (STABLE_VECTOR_REQUEST, STABLE_VECTOR_RESPONSE)
 
 WAS_MEMBER = "was a member"

@@ -5,7 +5,18 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import ProtocolViolation
-from dynamo.messages import anti_entropy, batch, kv, passes, query, shipping, snapshot, strong, ttl
+from dynamo.messages import (
+    anti_entropy,
+    batch,
+    hints,
+    kv,
+    passes,
+    query,
+    shipping,
+    snapshot,
+    strong,
+    ttl,
+)
 from dynamo.messages.register_reads import RegisterGets
 from dynamo.messages.registry import SPECS, parse
 from dynamo.model.keys import (
@@ -204,6 +215,7 @@ _PREDICTORS: Final[dict[type[Any], Callable[[CoordinatorState, Any], ReadSet]]] 
     batch.CopyGets: _read_keys,
     anti_entropy.TombstonesCollected: _read_rows,
     batch.ReplicaPuts: _read_rows,
+    hints.HintBatch: _read_rows,
     shipping.Shipment: _read_rows,
     kv.ReplicaPage: _read_rows,
     query.Query: _read_range,

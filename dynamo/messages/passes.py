@@ -182,7 +182,7 @@ PULLED_ITEMS = declare(
 
 
 class PassDeclined(NamedTuple):
-    """The responder is in another epoch, or is fetching a backlog itself."""
+    """The responder is in another epoch, or is receiving a backlog itself."""
 
     kind: int
     id: int

@@ -56,6 +56,7 @@ from dynamo_bench.performance.suites import (
     bulk_jobs,
     catch_up,
     contention,
+    hinted_catch_up,
     light_load,
     paced_jobs,
     release_load,
@@ -438,6 +439,14 @@ def behind(
             help="Compare a strong table with an lww table, and measure an idle comparison.",
         ),
     ] = False,
+    has_hints: Annotated[
+        bool,
+        typer.Option(
+            "--hints",
+            help="Instead, measure the traffic and the CPU time of a return to five nodes, which "
+            "hold hints for it.",
+        ),
+    ] = False,
     job: Annotated[
         paced_jobs.Job | None,
         typer.Option(
@@ -473,8 +482,11 @@ def behind(
     release: Release = None,
 ) -> None:
     """Measure how a node catches up after missing many writes, or the latency during events."""
-    if not finds_limit:
-        refuse_options(context, ("release",), "needs --find-limit")
+    if has_hints:
+        others = ("rate", "is_strong", "job", "has_events")
+        refuse_options(context, others, "does not apply to --hints")
+    elif not finds_limit:
+        refuse_options(context, ("release",), "needs --find-limit or --hints")
     if has_events:
         refuse_options(context, ("job", "is_strong", "has_only_gets"), "does not apply to --events")
         given = {name: context.params[name] for name in Plan._fields if is_given(context, name)}
@@ -502,6 +514,14 @@ def behind(
             checks, document, stats = paced_jobs.summarize(jobs)
             for name, each in jobs.items():
                 console.print(f"{name}: {each.idle_s:.1f} s idle, {each.loaded_s:.1f} s under load")
+        elif has_hints:
+            log = create_step_logger()
+            costs = uvloop.run(hinted_catch_up.measure(Path(scratch), plan, release, log))
+            checks, stats = hinted_catch_up.build_checks(costs), {}
+            figures = {version: cost._asdict() for version, cost in costs.items()}
+            document = {"costs": figures, "checks": [check._asdict() for check in checks]}
+            for version, cost in costs.items():
+                console.print(f"{version}: {cost.describe()}")
         elif is_strong:
             strong = uvloop.run(strong_catch_up.measure(Path(scratch), plan, create_step_logger()))
             checks = strong_catch_up.build_checks(strong, plan)
@@ -514,7 +534,8 @@ def behind(
             document = catch_up.as_json(results, checks)
             stats = {"before": results.before, "meanwhile": results.during}
     output.show_checks(console, checks)
-    output.show_stats(console, stats)
+    if stats:
+        output.show_stats(console, stats)
     facts["load_average_after"] = load_average()
     output.show_facts(console, facts)
     if as_json:

@@ -6,7 +6,8 @@ with large trees also pulls soon after it refuses a write, while that is still i
 index (design/repair.md#finding-missed-writes).
 
 A node that fetches a backlog from one local co-owner postpones its passes with the others and
-declines theirs, which would all find the same differences.
+declines theirs, which would all find the same differences. While a backlog of hints arrives, it
+neither starts nor joins a regular pass (`dynamo.repair.handoff.backlog`).
 
 See design/repair.md#anti-entropy.
 """
@@ -19,10 +20,12 @@ from dynamo.component import Handler
 from dynamo.exchanges import Reply
 from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Broadcast, Effect, Send
+from dynamo.messages.passes import SUMMARIES, ComparePass, FetchItems, PullItems
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.missing_values import report_collected
+from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.passes.local import LocalPuller
 from dynamo.repair.passes.puller import WAIT_MS, Puller
 from dynamo.repair.passes.service import (
@@ -40,8 +43,9 @@ LONGEST_PAUSE_MS = 1000.0
 
 
 class RecordPasses(Passes):
-    def __init__(self, *arguments: Any, **options: Any) -> None:
+    def __init__(self, *arguments: Any, hint_backlog: HintBacklog, **options: Any) -> None:
         super().__init__(*arguments, **options)
+        self._hint_backlog = hint_backlog
         self._local = {peer: each for peer, each in self._agendas.items() if not each.is_remote}
         self._follow_up_ms: dict[NodeId, float] = {}
         self._responder.local, self._responder.on_all_equal = self._local, self._wait_an_interval
@@ -71,6 +75,7 @@ class RecordPasses(Passes):
             if peer in up and agenda.linked_ms is None:
                 agenda.regular_ms = now_ms + self._first_delay_ms
                 self._follow_up_ms.pop(peer, None)
+            agenda.regular_ms = max(agenda.regular_ms, self._hint_backlog.own_pass_ms)
         return super().advance(up, now_ms)
 
     def deadline(self) -> float | None:
@@ -137,6 +142,7 @@ class RecordPasses(Passes):
             running.has_failed = True
         elif puller.fetched >= BACKLOG_MIN:
             self._backlog = puller
+            self._hint_backlog.record_fetch(now_ms)
         return super()._run(running, reply, now_ms)
 
     def _end(self, running: RunningPass, now_ms: float) -> None:
@@ -154,6 +160,15 @@ class RecordPasses(Passes):
             self._wait_an_interval(peer)
         if running.is_over():  # trees that nobody requested are left to the follow-up
             agenda.wanted = {name: at_ms for name, at_ms in agenda.wanted.items() if at_ms}
+
+    def _declines(
+        self, peer: NodeId, request: ComparePass | PullItems | FetchItems, now_ms: float
+    ) -> bool:
+        """A regular pass begins with the summaries."""
+        is_first = isinstance(request, ComparePass) and request.wanted == SUMMARIES
+        if is_first and peer in self._local and now_ms < self._hint_backlog.peer_pass_ms:
+            return True
+        return super()._declines(peer, request, now_ms)
 
     def _is_fetching(self, peer: NodeId) -> bool:
         return super()._is_fetching(peer) if peer in self.remote else self._backlog is not None

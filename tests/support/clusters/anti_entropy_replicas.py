@@ -22,6 +22,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
+from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.state import build_repair_state
 from dynamo.ring.placement import plan
@@ -75,7 +76,14 @@ class Owner:
         ids = count(first)
         node = SimpleNamespace(me=name, ring=ring, epoch=1, timing=TIMING, metrics=self.metrics)
         self.passes = RecordPasses(
-            node, state, self.ready, replica.repair, ids.__next__, now, lambda _: 0
+            node,
+            state,
+            self.ready,
+            replica.repair,
+            ids.__next__,
+            now,
+            lambda _: 0,
+            hint_backlog=HintBacklog(),
         )
         self.passes.is_backlog_arriving = lambda: False
         self.trees.swept = lambda partition: None

@@ -210,8 +210,9 @@ _hinted_answer = HintStore.get
 
 def _drop_at_once(self: HintDelivery, owner: Any, round_: Any, now_ms: float) -> list[Any]:
     effects: list[Any] = _fill(self, owner, round_, now_ms)
-    for sent in round_.in_flight.values():
-        self._hints.delivered(sent.hint)
+    for request in round_.in_flight.values():
+        for hint, _ in request.copies:
+            self._hints.delivered(hint)
     return effects
 
 

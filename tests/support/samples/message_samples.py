@@ -27,6 +27,7 @@ from dynamo.messages import stream as w
 from dynamo.messages import strong as p
 from dynamo.messages import ttl as e
 from dynamo.messages import versions as v
+from dynamo.messages.hints import HINT_BATCH, HINT_BATCH_STORED, HintBatch, HintBatchStored
 
 KEY = b"\x00\x01\x00\x00\x00\x01k\x00\x01"
 FLOORS = ((1, 3, (1 << 64) - 1),)
@@ -101,6 +102,8 @@ SAMPLES: list[Any] = [
     b.CopyGets(b.COPY_GETS, 1, 1, (KEY, KEY), 2, ("n3",), 5),  # type: ignore[arg-type]
     b.ReplicaPuts(b.REPLICA_PUTS, 1, ((KEY, b"record", b""),)),  # type: ignore[arg-type]
     b.ReplicaPutsStored(b.REPLICA_PUTS_STORED, 1, True, (0,), (1,)),
+    HintBatch(HINT_BATCH, 1, ((KEY, b"record"),), False),  # type: ignore[arg-type]
+    HintBatchStored(HINT_BATCH_STORED, 1, 1, (0,), (1,), False, 5),
     b.ReplicaRecords(b.REPLICA_RECORDS, 1, (None, b"record"), (0,)),
     direct.RegisterGets(direct.REGISTER_GETS, 1, direct.BALLOTS, (KEY, KEY), 1),  # type: ignore[arg-type]
     direct.RegisterVotes(

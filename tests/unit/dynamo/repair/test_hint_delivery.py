@@ -45,7 +45,7 @@ class DeliveryHarness:
         self.kept.hints = self.kept.opened()
         ids = count(8 + TAG, 8)
         take = lambda key, record: self.absorbed.append(key)  # noqa: E731
-        self.handoff = HintDelivery(self.kept.hints, TAG, lambda: next(ids), self.up, take)
+        self.handoff = HintDelivery(self.kept.hints, TAG, lambda: next(ids), self.up, take, {})
         self.sent: list[tuple[NodeId, ReplicaPut]] = []
 
     def connect(self, node: NodeId) -> None:

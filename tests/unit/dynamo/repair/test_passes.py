@@ -37,6 +37,7 @@ from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
+from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.passes.puller import ALL_LEAVES, TASKS_MAX
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.passes.responder import PAGE_BYTES_MAX
@@ -83,7 +84,14 @@ class Node:
             me=name, ring=TOPOLOGY.ring, epoch=1, timing=Timing(), metrics=metrics
         )
         self.passes = RecordPasses(
-            self.local, self.state, self.ready, self.absorb, ids, now, lambda _: 80
+            self.local,
+            self.state,
+            self.ready,
+            self.absorb,
+            ids,
+            now,
+            lambda _: 80,
+            hint_backlog=HintBacklog(),
         )
         self.passes.is_backlog_arriving = lambda: False
         self.handlers = self.passes.handlers()
