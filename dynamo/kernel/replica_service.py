@@ -48,9 +48,9 @@ from dynamo.model.types import Instant, ItemKey, NodeId, TableId
 from dynamo.ports import UNKNOWN_TABLE
 from dynamo.repair.backup.snapshot import BEGINNING, SnapshotService
 from dynamo.repair.gc.stable_vectors import StableVectors
-from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.handoff.differences import Differences
 from dynamo.repair.handoff.hints import HintStore
+from dynamo.repair.passes.backlog import LocalBacklog
 from dynamo.repair.recovery.reverted_disks import RevertedDisks
 from dynamo.repair.recovery.stale_records import attach_vectors
 from dynamo.replica.replica import Replica
@@ -70,11 +70,11 @@ class ReplicaService(Component):
         vectors: StableVectors,
         reverted: RevertedDisks,
         differences: Differences,
-        hint_backlog: HintBacklog,
+        backlog: LocalBacklog,
         strip_page: Callable[[Sequence[tuple[ItemKey, bytes]]], Rows],
     ) -> None:
         self._strip_page = strip_page
-        self._hint_backlog = hint_backlog
+        self._backlog = backlog
         self._state, self._replica, self._floors = state, replica, floors
         self._hints, self._snapshots, self._vectors = hints, snapshots, vectors
         self._reverted, self._differences = reverted, differences
@@ -107,7 +107,7 @@ class ReplicaService(Component):
         if tag in (HANDOFF, FORMER_OWNER_HANDOFF) and self._snapshots.is_beginning:
             return [Send(source, ReplicaRefused(REPLICA_REFUSED, message.id, BEGINNING))]
         if tag == HANDOFF:
-            self._hint_backlog.record_arrival(1, now.monotonic_ms)
+            self._backlog.record_hints(1, now.monotonic_ms)
         own_repair = tag == REPAIRS and source == self._state.me
         return self._replica.put(
             source, message, now.monotonic_ms, complete=own_repair, late=tag == FORMER_OWNER_HANDOFF

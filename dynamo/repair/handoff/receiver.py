@@ -20,8 +20,8 @@ from dynamo.model.types import Instant, ItemKey, NodeId
 from dynamo.ports import BARRIER, RecordStore
 from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.backup.snapshot import BEGINNING
-from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.handoff.delivery import HintDelivery
+from dynamo.repair.passes.backlog import LocalBacklog
 
 
 class LocalReplica(Protocol):
@@ -41,7 +41,7 @@ class HintReceiver(PacedComponent):
         self,
         replica: LocalReplica,
         store: RecordStore,
-        backlog: HintBacklog,
+        backlog: LocalBacklog,
         metrics: Metrics,
         *,
         is_snapshot_beginning: Callable[[], bool],
@@ -63,7 +63,7 @@ class HintReceiver(PacedComponent):
             response = self.job.run_step(now_ms, self._merge, batch)
         except CorruptData as error:
             return [Disconnect(source, str(error))]
-        self._backlog.record_arrival(len(batch.items) - response.known, now_ms)
+        self._backlog.record_hints(len(batch.items) - response.known, now_ms)
         stored = len(batch.items) - len(response.lacking) - len(response.refused)
 
         def respond(durable_ms: float) -> list[Effect]:

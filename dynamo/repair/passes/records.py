@@ -5,10 +5,6 @@ difference is found. It skips its pass if the co-owner's has just found everythi
 with large trees also pulls soon after it refuses a write, while that is still in its peers' change
 index (design/repair.md#finding-missed-writes).
 
-A node that fetches a backlog from one local co-owner postpones its passes with the others and
-declines theirs, which would all find the same differences. While a backlog of hints arrives, it
-neither starts nor joins a regular pass (`dynamo.repair.handoff.backlog`).
-
 See design/repair.md#anti-entropy.
 """
 
@@ -20,16 +16,13 @@ from dynamo.component import Handler
 from dynamo.exchanges import Reply
 from dynamo.messages.anti_entropy import ReadSketch, TreeSketch
 from dynamo.messages.events import Broadcast, Effect, Send
-from dynamo.messages.passes import SUMMARIES, ComparePass, FetchItems, PullItems
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.missing_values import report_collected
-from dynamo.repair.handoff.backlog import HintBacklog
 from dynamo.repair.passes.local import LocalPuller
 from dynamo.repair.passes.puller import WAIT_MS, Puller
 from dynamo.repair.passes.service import (
-    BACKLOG_MIN,
     INTERVALS,
     LOCAL_PACE,
     RETRY_MS,
@@ -43,13 +36,11 @@ LONGEST_PAUSE_MS = 1000.0
 
 
 class RecordPasses(Passes):
-    def __init__(self, *arguments: Any, hint_backlog: HintBacklog, **options: Any) -> None:
+    def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._hint_backlog = hint_backlog
         self._local = {peer: each for peer, each in self._agendas.items() if not each.is_remote}
         self._follow_up_ms: dict[NodeId, float] = {}
         self._responder.local, self._responder.on_all_equal = self._local, self._wait_an_interval
-        self._backlog: Puller | None = None
         self._refusals, self._refusals_ms = self.metrics.replica_put_failed.count, 0.0
         """The count of refused writes, and the earliest time to act on its next rise."""
 
@@ -75,7 +66,7 @@ class RecordPasses(Passes):
             if peer in up and agenda.linked_ms is None:
                 agenda.regular_ms = now_ms + self._first_delay_ms
                 self._follow_up_ms.pop(peer, None)
-            agenda.regular_ms = max(agenda.regular_ms, self._hint_backlog.own_pass_ms)
+            agenda.regular_ms = max(agenda.regular_ms, self.backlog.own_pass_ms)
         return super().advance(up, now_ms)
 
     def deadline(self) -> float | None:
@@ -101,9 +92,6 @@ class RecordPasses(Passes):
         delay_ms += self._first_delay_ms // 10 if peer < self._node.me else 0
         self._local[peer].regular_ms = self._now().monotonic_ms + delay_ms
         self._follow_up_ms.pop(peer, None)
-
-    def _find_due_ms(self, agenda: Agenda) -> float:
-        return inf if self._backlog and not agenda.is_remote else super()._find_due_ms(agenda)
 
     def _count_intervals(self, peer: NodeId) -> float:
         """The next local pass is scheduled when this one ends."""
@@ -138,11 +126,8 @@ class RecordPasses(Passes):
             self.job.pace = self.pace
             return super()._run(running, reply, now_ms)
         self.job.pace = LOCAL_PACE
-        if self.state.trees.refusal() == MEMORY_FULL or self._backlog not in (None, puller):
+        if self.state.trees.refusal() == MEMORY_FULL:
             running.has_failed = True
-        elif puller.fetched >= BACKLOG_MIN:
-            self._backlog = puller
-            self._hint_backlog.record_fetch(now_ms)
         return super()._run(running, reply, now_ms)
 
     def _end(self, running: RunningPass, now_ms: float) -> None:
@@ -150,8 +135,6 @@ class RecordPasses(Passes):
         puller, peer = running.puller, running.puller.peer
         if (agenda := self._local.get(peer)) is None:
             return
-        if self._backlog is puller:
-            self._backlog = None
         if agenda.regular_ms == inf and (agenda.wanted or puller.unequal):
             delay_ms = self._follow_up_ms.get(peer, self._first_delay_ms)
             agenda.regular_ms = now_ms + delay_ms
@@ -160,15 +143,3 @@ class RecordPasses(Passes):
             self._wait_an_interval(peer)
         if running.is_over():  # trees that nobody requested are left to the follow-up
             agenda.wanted = {name: at_ms for name, at_ms in agenda.wanted.items() if at_ms}
-
-    def _declines(
-        self, peer: NodeId, request: ComparePass | PullItems | FetchItems, now_ms: float
-    ) -> bool:
-        """A regular pass begins with the summaries."""
-        is_first = isinstance(request, ComparePass) and request.wanted == SUMMARIES
-        if is_first and peer in self._local and now_ms < self._hint_backlog.peer_pass_ms:
-            return True
-        return super()._declines(peer, request, now_ms)
-
-    def _is_fetching(self, peer: NodeId) -> bool:
-        return super()._is_fetching(peer) if peer in self.remote else self._backlog is not None

@@ -33,6 +33,7 @@ from dynamo.model.hlc import LOGICAL_BITS
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId
 from dynamo.ports import DISK_FULL, MEMORY_FULL
 from dynamo.repair.anti_entropy.trees import TreeName
+from dynamo.repair.passes.backlog import LocalBacklog
 from dynamo.repair.passes.pages import ITEM
 from dynamo.repair.passes.puller import (
     SLICE_NODES,
@@ -89,9 +90,16 @@ class RegisterPasses(Passes):
         previous: RegisterPasses | None = None,
         *,
         is_unclean_start: bool = False,
+        has_restarted: bool = False,
     ) -> None:
         """`ready` are the partitions in which this node is a complete owner."""
-        super().__init__(node, state, ready, lambda key, record: False, next_id, now, round_trip_ms)
+        backlog = previous.backlog if previous else LocalBacklog()
+        super().__init__(
+            node, state, ready, lambda key, record: False, next_id, now, round_trip_ms, backlog
+        )
+        self._unmet = set(self._agendas if has_restarted and previous is None else ())
+        """After a restart, the peers that have yet to link. This node's passes go before theirs,
+        which would fetch its old values."""
         self.registers = registers
         waiting = previous._waiting_since_ms if previous else {}
         self._waiting_since_ms: dict[NodeId, float] = {
@@ -130,7 +138,8 @@ class RegisterPasses(Passes):
     def advance(self, up: set[NodeId], now_ms: float) -> list[Effect]:
         for peer, agenda in self._agendas.items():
             if peer in up and agenda.linked_ms is None:
-                delay_ms = self._first_delay_ms
+                delay_ms = self._first_delay_ms / (2 if peer in self._unmet else 1)
+                self._unmet.discard(peer)
                 if agenda.names:
                     waited_ms = now_ms - self._waiting_since_ms.setdefault(peer, now_ms)
                     if waited_ms >= self._node.timing.exchange_interval_ms:
@@ -156,6 +165,12 @@ class RegisterPasses(Passes):
             stamp = (self.wall_ms() - age_ms) << LOGICAL_BITS if matched_ms else 0
             self.registers.record_catch_up(matched_ms, now_ms, stamp)
         super()._end(running, now_ms)
+
+    def _yield_to_backlog(self, running: RunningPass, now_ms: float) -> None:
+        """These passes can follow each other without a gap, so the backlog's limit applies."""
+        super()._yield_to_backlog(running, now_ms)
+        if now_ms >= self.backlog.peer_pass_ms:
+            self._fetching = None
 
     def _match_when_durable(self, puller: Puller, names: Sequence[TreeName]) -> None:
         """A pass that copied nothing causes no sync: no collection rests on its matches."""

@@ -18,8 +18,10 @@ from dynamo.limits import NodeLimits, Timing
 from dynamo.messages.registry import SPECS
 from dynamo.model.types import TableId
 from dynamo.protocol import PROTOCOL_MIN
-from dynamo.repair.handoff import backlog, delivery
-from dynamo.repair.handoff.backlog import HintBacklog
+from dynamo.repair.handoff import delivery
+from dynamo.repair.passes import backlog
+from dynamo.repair.passes.backlog import LocalBacklog
+from dynamo.repair.passes.service import Passes
 from dynamo.testing.cluster.network import Connection, Messages
 from dynamo.testing.runner.scenario import ScenarioConfig
 from dynamo_client import Database, connect
@@ -249,10 +251,15 @@ def test_a_steady_stream_of_hints_holds_passes_only_for_a_time(
 
 
 def test_planted_bug_passes_ignore_hints(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(HintBacklog, "record_arrival", lambda *_: None)
+    monkeypatch.setattr(LocalBacklog, "record_hints", lambda *_: None)
     assert measure_return().compared_keys
     monkeypatch.setattr(delivery, "OFFER_SHARE", 1.0)
     assert measure_return().transfers > TRANSFERS_MAX
+
+
+def test_planted_bug_no_pass_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Passes, "_declines", lambda *_: False)
+    assert measure_return("strong").transfers > TRANSFERS_MAX
 
 
 def test_planted_bug_holders_make_no_offers(monkeypatch: pytest.MonkeyPatch) -> None:

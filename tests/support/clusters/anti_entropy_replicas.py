@@ -22,7 +22,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.service import AntiEntropy
-from dynamo.repair.handoff.backlog import HintBacklog
+from dynamo.repair.passes.backlog import LocalBacklog
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.state import build_repair_state
 from dynamo.ring.placement import plan
@@ -83,7 +83,7 @@ class Owner:
             ids.__next__,
             now,
             lambda _: 0,
-            hint_backlog=HintBacklog(),
+            backlog=LocalBacklog(),
         )
         self.passes.is_backlog_arriving = lambda: False
         self.trees.swept = lambda partition: None

@@ -11,7 +11,6 @@ from dynamo.messages.hints import HINT_BATCH_STORED, HintBatch, HintBatchStored
 from dynamo.model.types import NodeId
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.records.codec import DIGEST_BYTES
-from dynamo.repair.handoff.backlog import BACKLOG_HINTS, QUIET_MS, WAIT_MS_MAX, HintBacklog
 from dynamo.repair.handoff.delivery import (
     BUSY_WINDOW,
     PAUSE_MS,
@@ -19,6 +18,7 @@ from dynamo.repair.handoff.delivery import (
     WINDOW_MIN,
     HintDelivery,
 )
+from dynamo.repair.passes.backlog import BACKLOG_MIN, QUIET_MS, WAIT_MS_MAX, LocalBacklog
 
 RECORD = record_of("a1", 1, b"value")
 
@@ -98,9 +98,9 @@ def test_an_owner_with_clients_gets_a_smaller_window_and_its_pauses() -> None:
 
 @pytest.mark.parametrize(("gap_ms", "waits"), [(10, True), (2 * QUIET_MS, False)])
 def test_passes_wait_for_a_backlog_but_not_for_a_trickle(gap_ms: float, waits: bool) -> None:
-    backlog = HintBacklog()
-    for number in range(BACKLOG_HINTS):
-        backlog.record_arrival(1, number * gap_ms)
+    backlog = LocalBacklog()
+    for number in range(BACKLOG_MIN):
+        backlog.record_hints(1, number * gap_ms)
     assert (backlog.own_pass_ms > 0) == waits
 
 
@@ -109,11 +109,11 @@ def test_no_pattern_of_arrivals_holds_passes_beyond_the_limit(
     pattern: list[tuple[int, int]],
 ) -> None:
     """Each step has a number of 100 ms ticks and of hints, or else a fetch."""
-    backlog, now_ms, free_ms, opened_ms = HintBacklog(), 0.0, QUIET_MS, 0.0
+    backlog, now_ms, free_ms, opened_ms = LocalBacklog(), 0.0, QUIET_MS, 0.0
     while now_ms < 3 * WAIT_MS_MAX:
         for ticks, hints in pattern:
             if hints:
-                backlog.record_arrival(hints, now_ms)
+                backlog.record_hints(hints, now_ms)
             else:
                 backlog.record_fetch(now_ms)
             for _ in range(ticks):

@@ -37,7 +37,7 @@ from dynamo.ports import COPIED, DISK_FULL
 from dynamo.records.codec import decode_record
 from dynamo.records.record import RetryWindow, supersedes
 from dynamo.repair.anti_entropy.trees import ROWS_MAX
-from dynamo.repair.handoff.backlog import HintBacklog
+from dynamo.repair.passes.backlog import LocalBacklog
 from dynamo.repair.passes.puller import ALL_LEAVES, TASKS_MAX
 from dynamo.repair.passes.records import RecordPasses
 from dynamo.repair.passes.responder import PAGE_BYTES_MAX
@@ -91,7 +91,7 @@ class Node:
             ids,
             now,
             lambda _: 80,
-            hint_backlog=HintBacklog(),
+            backlog=LocalBacklog(),
         )
         self.passes.is_backlog_arriving = lambda: False
         self.handlers = self.passes.handlers()
