@@ -849,6 +849,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo_node.observability.census:RANKED_MAX": "length of a report",
     "dynamo_node.observability.census:RANKED_IN_ALL_MAX": "length of a report",
     "dynamo_node.observability.load:KEYS_SENT_MAX": "length of a report",
+    "dynamo.repair.passes.backlog:WAIT_MS_MAX": "the longest delay of a pass",
     "dynamo.repair.recovery.rebuild:SCAN_TIMEOUT_MS_MAX": "the longest timeout of a retry",
     "dynamo.wire.frames:_COPIED_BYTES_MAX": "choice of algorithm",
     "dynamo.model.outliers:PASSES_TO_RETURN_MAX": "length of an ejection",

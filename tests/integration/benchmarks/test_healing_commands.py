@@ -91,6 +91,16 @@ def test_returning_node_holds_the_strong_and_lww_writes_that_it_missed(tmp_path:
     assert all(each["messages"] > 0 for each in report["comparisons"])
 
 
+def test_a_return_with_hints_sends_little_more_than_the_hints(tmp_path: Path) -> None:
+    done = run_bench(tmp_path, "behind", "--hints", "--keys", "3000", "--json")
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    (cost,) = report["costs"].values()
+    assert cost["hints"] > 1000
+    assert cost["hint_bytes"] / 2 < cost["sent_bytes"] < 2 * cost["hint_bytes"]
+    assert done.returncode == (not all(each["holds"] for each in report["checks"]))
+
+
 @pytest.mark.parametrize("job", Job.ALL.expand())
 def test_a_background_job_is_timed_with_and_without_load(tmp_path: Path, job: Job) -> None:
     done = run_bench(tmp_path, "behind", "--job", job, "--keys", "1000", "--json")
