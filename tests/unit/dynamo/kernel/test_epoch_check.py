@@ -8,6 +8,7 @@ from dynamo.membership.reconfiguration.codec import encode_message
 from dynamo.membership.reconfiguration.paxos import Decided, Holds
 from dynamo.membership.topology import begin_change, cancel_change
 from dynamo.messages.events import PeerDown, PeerUp, Received, Send
+from dynamo.messages.hints import HintBatch
 from dynamo.messages.kv import (
     FAILED,
     REPLICA_GET,
@@ -50,7 +51,7 @@ def test_the_epoch_is_the_first_message_on_a_link() -> None:
         effect.message for effect in effects if isinstance(effect, Send) and effect.to == N2
     ]
     assert isinstance(messages[0], EpochMessage)
-    assert any(isinstance(message, ReplicaPut) for message in messages)
+    assert any(isinstance(message, HintBatch) for message in messages)
 
 
 @pytest.mark.compiled
