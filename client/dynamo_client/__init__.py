@@ -36,8 +36,6 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
-from dynamo.model.ignored_settings import IgnoredSetting
-from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
     ConditionFailed,
     PreconditionFailed,
@@ -49,11 +47,7 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
-from dynamo.wire.tls import Tls
-from dynamo_client._requests.batch.operations import Write
-from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
-from dynamo_client.database import Database, connect
 from dynamo_client.errors import (
     CannotDecode,
     CannotEncode,
@@ -67,9 +61,9 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
-from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
-from dynamo_client.table import Table
+lazy from dynamo.model.ignored_settings import IgnoredSetting
 lazy from dynamo.model.update_results import DELETE, KEEP
+lazy from dynamo.security.access_keys import AccessKey
 lazy from dynamo.transactions.schema import (
     Composite,
     Field,
@@ -81,11 +75,15 @@ lazy from dynamo.transactions.schema import (
     encode_number,
 )
 lazy from dynamo.transactions.values import LogPage, LogRecord, Record, Written
+lazy from dynamo.wire.tls import Tls
+lazy from dynamo_client._requests.batch.operations import Write
 lazy from dynamo_client.batch_writer import BatchWriter, WritesFailed
+lazy from dynamo_client.caching.read_cache import ReadCache
 lazy from dynamo_client.commerce.cart_views import Cart
 lazy from dynamo_client.commerce.carts import Carts
 lazy from dynamo_client.commerce.catalog import Catalog, Page
 lazy from dynamo_client.commerce.logins import Login, Logins
+lazy from dynamo_client.database import Database, connect
 lazy from dynamo_client.lazy.client import Client
 lazy from dynamo_client.locks import LeaseLost, Lock, LockHeld
 lazy from dynamo_client.mapping import TableMapping
@@ -96,6 +94,8 @@ lazy from dynamo_client.streams.entries import Entries
 lazy from dynamo_client.streams.group import Group
 lazy from dynamo_client.streams.strong_changes import StrongChange
 lazy from dynamo_client.streams.strong_entries import StrongEntry
+lazy from dynamo_client.strong import Conflict, StrongItem, StrongTable, StrongWrite
+lazy from dynamo_client.table import Table
 lazy from dynamo_client.transactions.changes import TransactionalChange
 lazy from dynamo_client.transactions.manager import Transactions
 lazy from dynamo_client.transactions.optimistic import Action, Transaction
@@ -214,6 +214,6 @@ if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
 
     def __getattr__(name: str) -> object:
         """Let `import dynamo_client` reach the documented modules that no export comes from."""
-        if name in ("backups", "sync", "sync_backups"):
+        if name in ("backups", "documents", "sync", "sync_backups"):
             return import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,6 +1,7 @@
 """The version line printed by `--version`."""
 
 import platform
+from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 
 from dynamo.protocol import PROTOCOL_MAX
@@ -9,6 +10,7 @@ from dynamo.util.build import BUILD
 DISTRIBUTION = "dynamo-kv"
 
 
+@cache
 def installed_version() -> str:
     """Return the release number, such as `0.1.0`."""
     try:

@@ -9,12 +9,12 @@ One database serves any number of threads or greenlets, and reconnects in a fork
 opens its tables without connecting, so they can be created at import time.
 """
 
-import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from concurrent.futures import Future
 from operator import methodcaller
 from types import TracebackType
 from typing import Any, Literal, Self, Unpack, overload
+lazy import asyncio
+lazy from concurrent.futures import Future
 
 from dynamo.codecs.codec import MaybeV, V
 from dynamo.errors import (
@@ -44,9 +44,6 @@ from dynamo.errors import (
     ValueTooLarge,
     WrongCluster,
 )
-from dynamo.model.ignored_settings import IgnoredSetting
-from dynamo.ring import Ring
-from dynamo.security.access_keys import AccessKey
 from dynamo.transactions.errors import (
     ConditionFailed,
     PreconditionFailed,
@@ -58,16 +55,6 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
-from dynamo.wire.embedded import InProcessNode
-from dynamo.wire.tls import Tls
-from dynamo_client import database as asynchronous
-from dynamo_client._requests.arguments import as_list
-from dynamo_client._requests.batch.operations import Write
-from dynamo_client._requests.callbacks import require_blocking
-from dynamo_client._requests.handles import Reads
-from dynamo_client._requests.ttl import Duration
-from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
-from dynamo_client.caching.read_cache import ReadCache
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -82,12 +69,10 @@ from dynamo_client.errors import (
     Siblings,
 )
 from dynamo_client.item import Entry, Item
-from dynamo_client.merging import BlockingMerge
-from dynamo_client.strong import Conflict, StrongItem, StrongWrite
-from dynamo_client.sync import lazy_types as lazy
-from dynamo_client.sync.strong import StrongTable
-from dynamo_client.sync.table import Session, Table
+lazy from dynamo.model.ignored_settings import IgnoredSetting
 lazy from dynamo.model.update_results import DELETE, KEEP
+lazy from dynamo.ring import Ring
+lazy from dynamo.security.access_keys import AccessKey
 lazy from dynamo.transactions.schema import (
     Composite,
     Field,
@@ -99,14 +84,27 @@ lazy from dynamo.transactions.schema import (
     encode_number,
 )
 lazy from dynamo.transactions.values import LogPage, LogRecord, Record, Written
+lazy from dynamo.wire.embedded import InProcessNode
+lazy from dynamo.wire.tls import Tls
+lazy from dynamo_client import database as asynchronous
+lazy from dynamo_client._requests.arguments import as_list
+lazy from dynamo_client._requests.batch.operations import Write
+lazy from dynamo_client._requests.callbacks import require_blocking
+lazy from dynamo_client._requests.handles import Reads
+lazy from dynamo_client._requests.ttl import Duration
+lazy from dynamo_client._runtime.connector import Connector, PerConnection, bind_table, find_codec
 lazy from dynamo_client.batch_writer import WritesFailed
+lazy from dynamo_client.caching.read_cache import ReadCache
 lazy from dynamo_client.commerce.cart_views import Cart
 lazy from dynamo_client.commerce.catalog import Page
 lazy from dynamo_client.commerce.logins import Login
 lazy from dynamo_client.locks import LeaseLost, LockHeld
+lazy from dynamo_client.merging import BlockingMerge
 lazy from dynamo_client.streams.changes import Change
 lazy from dynamo_client.streams.strong_changes import StrongChange
 lazy from dynamo_client.streams.strong_entries import StrongEntry
+lazy from dynamo_client.strong import Conflict, StrongItem, StrongWrite
+lazy from dynamo_client.sync import lazy_types as lazy
 lazy from dynamo_client.sync.batch_writer import BatchWriter
 lazy from dynamo_client.sync.commerce import Carts, Catalog, Logins
 lazy from dynamo_client.sync.group import Group
@@ -114,6 +112,8 @@ lazy from dynamo_client.sync.iterators import Changes, Entries
 lazy from dynamo_client.sync.locks import Lock
 lazy from dynamo_client.sync.mapping import TableMapping
 lazy from dynamo_client.sync.security import Security
+lazy from dynamo_client.sync.strong import StrongTable
+lazy from dynamo_client.sync.table import Session, Table
 lazy from dynamo_client.sync.transactional import Records, TransactionalTable
 lazy from dynamo_client.sync.transactions import Action, Transaction, Transactions
 lazy from dynamo_client.transactions.changes import TransactionalChange

@@ -20,7 +20,6 @@ from dynamo.toolkit.process.liveness import LivenessTimer
 from dynamo.toolkit.process.signals import stop_signal
 from dynamo.toolkit.process.workers.pool import HUNG_AFTER_S
 from dynamo.util.addresses import format_address
-from dynamo_node.api.http.server import import_routes
 from dynamo_node.api.servers import run_servers
 from dynamo_node.config.layout import list_differences
 from dynamo_node.network import descriptors
@@ -79,12 +78,6 @@ async def serve(
         liveness.allow_startup()
     me = config.node(name)
     stop = stop_signal()
-    if not bootstrap and parent is None:
-        # A returning node gets its clients at once, and the first health check would stall them.
-        try:
-            import_routes()
-        except Exception as error:  # that health check tries again
-            log.warning("cannot load the HTTP server", reason=str(error))
     tune_process()
     starter = None if auto is None else AutoStart(config, name, auto, stop)
     find_origin = starter.find_origin if starter else fetch_origin_from(join, config, name)

@@ -1,14 +1,12 @@
-"""The aiohttp application on the node's HTTP port. `server` imports it on the first request.
+"""The aiohttp application on the node's HTTP port. `server` imports it when first needed.
 
 GET /metrics -> 200 text       GET /health?check=ready|local|live -> 200 or 503 JSON
 /console/… -> the web console
 other path -> 404 · other method -> 405
 """
 
-import json
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from http import HTTPStatus
+from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -20,7 +18,7 @@ from dynamo.errors import Unauthenticated, Unavailable
 from dynamo.security.guard import Guard
 from dynamo_node.api.callers import read_credentials
 from dynamo_node.api.console.access import is_encrypted, read_identity
-from dynamo_node.api.console.app import build_console
+from dynamo_node.api.http.health import Checks, report_health
 from dynamo_node.api.node_api import ServedNode
 
 BODY_BYTES_MAX = 32 << 10
@@ -30,7 +28,7 @@ SHUTDOWN_TIMEOUT_S = 1.0
 
 async def start_application(
     registry: CollectorRegistry,
-    checks: Mapping[str, Callable[[], bool]],
+    checks: Checks,
     console_of: ServedNode | None,
     guard: Guard | None,
     requires_certificate: bool,
@@ -51,12 +49,8 @@ async def start_application(
         check = checks.get(request.query.get("check", "ready"))
         if check is None:
             raise web.HTTPBadRequest(text=f"unknown check; use {', '.join(checks)}\n")
-        is_ready = bool(check())
-        return web.Response(
-            status=HTTPStatus.OK if is_ready else HTTPStatus.SERVICE_UNAVAILABLE,
-            body=json.dumps({"ready": is_ready}).encode() + b"\n",
-            content_type="application/json",
-        )
+        status, body = report_health(check)
+        return web.Response(status=status, body=body, content_type="application/json")
 
     app = web.Application(middlewares=[_serve_one_request], client_max_size=BODY_BYTES_MAX)
     if requires_certificate:
@@ -64,6 +58,8 @@ async def start_application(
     app.router.add_get("/metrics", serve_metrics, allow_head=False)
     app.router.add_get("/health", serve_health, allow_head=False)
     if console_of is not None:
+        from dynamo_node.api.console.app import build_console  # `server` has loaded it
+
         app.add_subapp("/console", build_console(console_of))
     app.on_response_prepare.append(_hide_server_version)
     logger = logging.getLogger(__name__)

@@ -1,16 +1,17 @@
 """The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
-Importing aiohttp would add a third to a new cluster's start-up time, so the first request loads it,
-in a thread. Each connection serves one request. Receiving its head and sending the response each
-time out after `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
+aiohttp and the console would add half to a node's start, so this module answers a plain health
+check itself. The first scrape loads aiohttp, and the first other request the console, in a thread.
+
+Each connection serves one request. Receiving its head and sending the response each time out after
+`TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
 """
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from email.utils import formatdate
 from http import HTTPStatus
-from importlib import import_module
 from typing import TYPE_CHECKING, Self, cast
 
 import structlog
@@ -21,6 +22,8 @@ from dynamo.toolkit.process.listening import Acceptor, accept_connections
 from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import Wrapper
 from dynamo.wire.wrong_protocol import HTTP_METHODS
+from dynamo_node.api.http.health import Checks, report_health
+from dynamo_node.api.http.late_imports import INSTALLED
 from dynamo_node.api.node_api import ServedNode
 from dynamo_node.runtime.directory import CannotStart
 
@@ -32,16 +35,16 @@ HEAD_BYTES_MAX = 32 << 10
 """A link of the console has up to 6 KiB for a percent-encoded key, and 12 KiB for a cursor."""
 TIMEOUT_S = 5.0
 _HOST_HEADER = re.compile(rb"\r\nhost:", re.IGNORECASE)
+_PLAIN_HEALTH_CHECK = re.compile(
+    rb"GET /health(?:\?check=(ready|local|live))? HTTP/1\.[01]\r\n"
+    rb"(?:(?!(?i:content-length|transfer-encoding):)[A-Za-z0-9-]+:[\t -~]*\r\n)*\r\n"
+)
+_MONITORING = re.compile(rb"[A-Z]+ /(?:metrics|health)[ ?]")
 
 log = structlog.get_logger()
 
 MergeMetrics = Callable[[bytes], Awaitable[bytes]]
 """Adds the metrics of the node's other workers to the text of this one."""
-
-
-def import_routes() -> None:
-    """Import the HTTP application, which holds the GIL for a third of a second."""
-    import_module("dynamo_node.api.http.routes")
 
 
 class MetricsHttp:
@@ -50,7 +53,7 @@ class MetricsHttp:
     def __init__(
         self,
         registry: CollectorRegistry,
-        checks: Mapping[str, Callable[[], bool]],
+        checks: Checks,
         timeout_s: float,
         connections_max: int,
         console_of: ServedNode | None,
@@ -59,12 +62,13 @@ class MetricsHttp:
         merge_metrics: MergeMetrics | None = None,
     ) -> None:
         self._merge_metrics = merge_metrics
-        self._registry, self._checks, self._console_of = registry, checks, console_of
+        self._registry, self.checks, self._console_of = registry, checks, console_of
         self._guard, self._requires_certificate = guard, requires_certificate
         self.timeout_s, self._connections_max = timeout_s, connections_max
         self._open: dict[asyncio.Transport, None] = {}
         self._server: Acceptor | None = None
-        self._loading: asyncio.Task[AppRunner | None] | None = None
+        self._loading: dict[bool, asyncio.Task[AppRunner | None]] = {}
+        """The applications, by whether they have the console."""
 
     @property
     def port(self) -> int:
@@ -88,8 +92,9 @@ class MetricsHttp:
         await self._server.stop()
         for transport in list(self._open):
             transport.abort()
-        if self._loading is not None and (runner := await self._loading) is not None:
-            await runner.cleanup()
+        for runner in await asyncio.gather(*self._loading.values()):
+            if runner is not None:
+                await runner.cleanup()
         await self._server.wait_closed()
 
     def admit(self, transport: asyncio.Transport) -> None:
@@ -104,25 +109,33 @@ class MetricsHttp:
         """Stop counting a connection."""
         self._open.pop(transport, None)
 
-    def load(self) -> "asyncio.Task[AppRunner | None]":
-        """Start the application once. The result is None if that failed; the next call retries."""
-        if self._loading is None:
-            self._loading = asyncio.create_task(self._start_application())
-        return self._loading
+    def load(self, head: bytes) -> "asyncio.Task[AppRunner | None]":
+        """Start the application for a request's head, unless it runs already.
 
-    async def _start_application(self) -> "AppRunner | None":
+        The result is None if that failed; the next call retries.
+        """
+        has_console = self._console_of is not None and not _MONITORING.match(head)
+        if has_console not in self._loading:
+            starting = self._start_application(has_console=has_console)
+            self._loading[has_console] = asyncio.create_task(starting)
+        return self._loading[has_console]
+
+    async def _start_application(self, *, has_console: bool) -> "AppRunner | None":
         try:
-            await asyncio.to_thread(import_routes)
+            await asyncio.to_thread(INSTALLED.load, "dynamo_node.api.http.routes")
+            if has_console:
+                await asyncio.to_thread(INSTALLED.load, "dynamo_node.api.console.app")
         except Exception as error:  # a broken library, or no descriptors or threads are left
-            log.error("cannot load the HTTP server", reason=str(error))
-            self._loading = None
+            event = "cannot load the console" if has_console else "cannot load the HTTP server"
+            log.error(event, reason=str(error))
+            del self._loading[has_console]
             return None
         from dynamo_node.api.http.routes import start_application
 
         return await start_application(
             self._registry,
-            self._checks,
-            self._console_of,
+            self.checks,
+            self._console_of if has_console else None,
             self._guard,
             self._requires_certificate,
             HEAD_BYTES_MAX,
@@ -158,9 +171,7 @@ class _Connection(asyncio.Protocol):
         if len(self._received) >= 4 and not self._received.startswith(HTTP_METHODS):
             self._refuse(HTTPStatus.BAD_REQUEST)  # Other protocols may never send a blank line.
         elif b"\r\n\r\n" in self._received[:HEAD_BYTES_MAX]:
-            self._stop_timer()
-            self._transport.pause_reading()
-            self._server.load().add_done_callback(self._hand_over)
+            self._serve()
         elif len(self._received) >= HEAD_BYTES_MAX:
             self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
 
@@ -176,13 +187,22 @@ class _Connection(asyncio.Protocol):
         if self._handler is not None:
             self._handler.resume_writing()
 
+    def _serve(self) -> None:
+        if health := _PLAIN_HEALTH_CHECK.fullmatch(self._received):
+            check = self._server.checks[(health[1] or b"ready").decode()]
+            self._respond(*report_health(check), "application/json")
+            return
+        self._stop_timer()
+        self._transport.pause_reading()
+        self._server.load(self._received).add_done_callback(self._hand_over)
+
     def _hand_over(self, loading: "asyncio.Task[AppRunner | None]") -> None:
         if self._transport.is_closing() or loading.cancelled():
             return
         self._start_timer()
         runner = loading.result()
         if runner is None or runner.server is None:
-            self._refuse(HTTPStatus.SERVICE_UNAVAILABLE)
+            self._refuse(HTTPStatus.SERVICE_UNAVAILABLE, "; the node's log has the reason")
             return
         head, end, body = self._received.partition(b"\r\n\r\n")
         if not _HOST_HEADER.search(head):  # aiohttp requires it, but simple health checks omit it
@@ -192,12 +212,15 @@ class _Connection(asyncio.Protocol):
         self._transport.resume_reading()
         self._handler.data_received(head + end + body)
 
-    def _refuse(self, status: HTTPStatus) -> None:
-        body = f"{status.phrase.lower()}\n"
+    def _refuse(self, status: HTTPStatus, remedy: str = "") -> None:
+        body = f"{status.phrase.lower()}{remedy}\n".encode()
+        self._respond(status, body, "text/plain; charset=utf-8")
+
+    def _respond(self, status: HTTPStatus, body: bytes, content_type: str) -> None:
         head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
-        head += f"Date: {formatdate(usegmt=True)}\r\n"
-        head += "Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
-        self._transport.write((head + body).encode())
+        head += f"Date: {formatdate(usegmt=True)}\r\nServer: dynamo-kv\r\n"
+        head += f"Content-Type: {content_type}\r\nConnection: close\r\n\r\n"
+        self._transport.write(head.encode() + body)
         self._transport.close()
 
     def _start_timer(self) -> None:
