@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from rich.text import Text
+lazy from rich.text import Text
 
-from dynamo.toolkit.terminal.console import SafeConsole
+lazy from dynamo.toolkit.terminal.console import SafeConsole
 
 
 class Reporter:

@@ -36,7 +36,7 @@ async def run_servers(
             http = await start_metrics_http(
                 me.listens_at,
                 me.metrics_port,
-                status.build_registry(),
+                status.build_registry,
                 lambda: status.is_serving() and are_workers_serving(),
                 has_quorum=status.has_quorum,
                 connections_max=status.budget.metrics,

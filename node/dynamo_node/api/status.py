@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from prometheus_client import CollectorRegistry
+lazy from prometheus_client import CollectorRegistry
 
 from dynamo.model.types import NodeId
 from dynamo.records.record import RetryWindow

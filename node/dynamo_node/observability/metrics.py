@@ -8,14 +8,13 @@ workers, three nodes of 32 would export 280,000 each.
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from prometheus_client import CollectorRegistry, ProcessCollector
-from prometheus_client.core import (
+lazy from prometheus_client import CollectorRegistry, ProcessCollector
+lazy from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
     Metric,
 )
-from prometheus_client.registry import Collector
 
 from dynamo.membership.swim.member_state import STATUS_NAMES
 from dynamo.metrics import Histogram, Metrics
@@ -122,7 +121,7 @@ class MetricSources(NamedTuple):
     vitals: Callable[[], Vitals] = Vitals
 
 
-class NodeCollector(Collector):
+class NodeCollector:
     """Collects every metric in the catalog."""
 
     def __init__(self, metrics: Metrics, sources: MetricSources) -> None:
@@ -163,10 +162,10 @@ class NodeCollector(Collector):
         }
 
 
-def build_registry(metrics: Metrics, sources: MetricSources) -> CollectorRegistry:
+def build_registry(collector: NodeCollector) -> CollectorRegistry:
     """Build a registry with the node's metrics and the standard process metrics."""
     registry = CollectorRegistry()
-    registry.register(NodeCollector(metrics, sources))
+    registry.register(collector)
     ProcessCollector(registry=registry)
     return registry
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from prometheus_client import CollectorRegistry
+lazy from prometheus_client import CollectorRegistry
 
 from dynamo.coordination.region_health import has_local_quorum
 from dynamo.model.types import NodeId
@@ -12,7 +12,7 @@ from dynamo.ring.joint import Rings
 from dynamo_node.network.descriptors import ConnectionBudget, open_files_limit, plan_connections
 from dynamo_node.observability.gauges import NodeGauges
 from dynamo_node.observability.health import QuorumCheck
-from dynamo_node.observability.metrics import MetricSources, build_registry
+from dynamo_node.observability.metrics import MetricSources, NodeCollector, build_registry
 from dynamo_node.runtime.node import Node
 
 
@@ -20,6 +20,7 @@ class LocalStatus:
     def __init__(self, node: Node, budget: ConnectionBudget) -> None:
         self._node, self._quorum = node, QuorumCheck(node)
         self.me, self.budget = node.me, budget
+        self._collector = self._build_collector()
 
     @property
     def epoch(self) -> int:
@@ -72,6 +73,9 @@ class LocalStatus:
         return self._node.grpc_ports.get(member) or next(configured, 0)
 
     def build_registry(self) -> CollectorRegistry:
+        return build_registry(self._collector)
+
+    def _build_collector(self) -> NodeCollector:
         node = self._node
         gauges = NodeGauges(node, node.config.node(node.me))
         sources = MetricSources(
@@ -84,7 +88,7 @@ class LocalStatus:
             lambda: node.transactions.measure_lag(),
             node.read_vitals,
         )
-        return build_registry(node.metrics, sources)
+        return NodeCollector(node.metrics, sources)
 
 
 def budget_of(node: Node) -> ConnectionBudget:

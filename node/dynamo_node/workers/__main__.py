@@ -7,6 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import prometheus_client  # noqa: F401 (a scrape must not load it on the event loop)
+
 from dynamo.config import ConfigError
 from dynamo.toolkit.process.command import Command
 from dynamo.toolkit.process.workers.control import Channel

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from prometheus_client import generate_latest
+lazy from prometheus_client import generate_latest
 
 from dynamo.errors import Failure
 from dynamo.membership.topology import Topology

@@ -38,7 +38,7 @@ async def start_servers(stack: AsyncExitStack, host: str) -> dict[str, int]:
     """Return each server's port, which the kernel picks."""
     mailbox = Mailbox(Path(stack.enter_context(TemporaryDirectory())))
     links = await stack.enter_async_context(LinkSet(Callbacks(ignore, ignore, ignore, ignore)))
-    http = await start_metrics_http(host, 0, CollectorRegistry(), bool)
+    http = await start_metrics_http(host, 0, CollectorRegistry, bool)
     stack.push_async_callback(http.stop)
     dynamodb = HttpServer(ignore)
     stack.push_async_callback(dynamodb.stop)

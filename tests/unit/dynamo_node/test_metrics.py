@@ -3,8 +3,6 @@
 import asyncio
 import json
 import re
-import subprocess
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -24,6 +22,7 @@ from dynamo_node.observability.metrics import (
     LinkState,
     MemberState,
     MetricSources,
+    NodeCollector,
     NodeState,
     build_registry,
 )
@@ -35,7 +34,7 @@ NOTHING = MetricSources()
 
 def scraped(metrics: Metrics, sources: MetricSources = NOTHING) -> dict[tuple[str, ...], float]:
     """{(sample, label values…): value} of one scrape."""
-    text = generate_latest(build_registry(metrics, sources)).decode()
+    text = generate_latest(build_registry(NodeCollector(metrics, sources))).decode()
     return {
         (sample.name, *(sample.labels[label] for label in sorted(sample.labels))): sample.value
         for family in text_string_to_metric_families(text)
@@ -79,7 +78,7 @@ def test_states_are_read_at_the_time_of_the_scrape() -> None:
     states = [NodeState(partitions_missing=9), NodeState(partitions_missing=4)]
     engine = EngineState(memory_table_bytes=5, refusing=True, checkpoints=2, checkpoint_ms=1500)
     sources = MetricSources(node=lambda: states.pop(0), engine=lambda: engine)
-    registry = build_registry(Metrics(), sources._replace(node=lambda: states[0]))
+    registry = build_registry(NodeCollector(Metrics(), sources._replace(node=lambda: states[0])))
     assert b"dynamo_partitions_missing 9.0" in generate_latest(registry)
     del states[0]
     assert b"dynamo_partitions_missing 4.0" in generate_latest(registry)
@@ -128,7 +127,7 @@ def test_member_states_and_flapping() -> None:
 
 
 def test_every_metric_is_documented_and_every_documented_one_exists() -> None:
-    text = generate_latest(build_registry(Metrics(), MetricSources())).decode()
+    text = generate_latest(build_registry(NodeCollector(Metrics(), MetricSources()))).decode()
     served = set(re.findall(r"^# TYPE (dynamo_\w+)", text, re.MULTILINE))
     documented = set(re.findall(r"^\| `(dynamo_(?!ddb_)\w+)", DOCUMENT.read_text(), re.MULTILINE))
     assert documented == served
@@ -143,9 +142,9 @@ class Node:
         self.http: MetricsHttp
 
     async def start(self, **bounds: Any) -> MetricsHttp:
-        registry = build_registry(self.metrics, MetricSources())
+        registry = build_registry(NodeCollector(self.metrics, MetricSources()))
         self.http = await start_metrics_http(
-            "127.0.0.1", 0, registry, lambda: self.is_ready, **bounds
+            "127.0.0.1", 0, lambda: registry, lambda: self.is_ready, **bounds
         )
         return self.http
 
@@ -249,11 +248,17 @@ async def test_a_malformed_request_is_not_logged(
     assert "secret" not in caplog.text
 
 
-@pytest.mark.slow
-@pytest.mark.integration
-def test_a_node_starts_without_importing_aiohttp() -> None:
-    code = "import sys, dynamo_node.runtime.daemon; sys.exit('aiohttp' in sys.modules)"
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
+@pytest.mark.parametrize("query", [b"", b"?check=ready", b"?check=local", b"?check=live"])
+@pytest.mark.parametrize("is_ready", [True, False])
+async def test_health_is_the_same_with_and_without_aiohttp(
+    node: Node, query: bytes, is_ready: bool
+) -> None:
+    node.is_ready = is_ready
+    head = b"GET /health%b HTTP/1.1\r\nHost: n1\r\nUser-Agent: kube-probe/1.35\r\n" % query
+    answers = [await node.ask(head + end) for end in (b"\r\n", b"Content-Length: 0\r\n\r\n")]
+    for _, headers, _ in answers:
+        del headers["Date"]
+    assert answers[0] == answers[1]
 
 
 async def test_incomplete_headers_time_out() -> None:
@@ -289,6 +294,6 @@ async def test_stop_aborts_open_connections(node: Node) -> None:
 
 
 async def test_a_port_in_use_is_named(node: Node) -> None:
-    registry = build_registry(Metrics(), MetricSources())
+    registry = build_registry(NodeCollector(Metrics(), MetricSources()))
     with pytest.raises(CannotStart, match=f"127.0.0.1:{node.http.port}"):
-        await start_metrics_http("127.0.0.1", node.http.port, registry, lambda: True)
+        await start_metrics_http("127.0.0.1", node.http.port, lambda: registry, lambda: True)

@@ -30,6 +30,9 @@ _ALWAYS = RestartPolicy(startup_attempts=sys.maxsize)
 
 
 class _LogReporter(Reporter):
+    def __init__(self) -> None:
+        """Open no consoles, which would load rich."""
+
     def print_status(self, message: str) -> None:
         structlog.get_logger().warning("worker supervision", detail=message)
 
@@ -81,7 +84,7 @@ class Worker:
 
     async def _run(self) -> None:
         """A supervisor gives up if it cannot create a process, as for lack of memory."""
-        reporter = _LogReporter("")
+        reporter = _LogReporter()
         while not self._stopping.is_set():
             self._supervisor = Supervisor(
                 [[self.program]], reporter, _ALWAYS, stop_timeout_s=STOP_TIMEOUT_S

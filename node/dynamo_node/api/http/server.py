@@ -1,7 +1,8 @@
 """The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
 aiohttp and the console would add half to a node's start, so this module answers a plain health
-check itself. The first scrape loads aiohttp, and the first other request the console, in a thread.
+check itself. The first scrape loads aiohttp and the Prometheus client, and the first other request
+the console, in a thread.
 
 Each connection serves one request. Receiving its head and sending the response each time out after
 `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
@@ -15,7 +16,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Self, cast
 
 import structlog
-from prometheus_client import CollectorRegistry
+lazy from prometheus_client import CollectorRegistry
 
 from dynamo.security.guard import Guard
 from dynamo.toolkit.process.listening import Acceptor, accept_connections
@@ -52,7 +53,7 @@ class MetricsHttp:
 
     def __init__(
         self,
-        registry: CollectorRegistry,
+        build_registry: Callable[[], CollectorRegistry],
         checks: Checks,
         timeout_s: float,
         connections_max: int,
@@ -62,7 +63,9 @@ class MetricsHttp:
         merge_metrics: MergeMetrics | None = None,
     ) -> None:
         self._merge_metrics = merge_metrics
-        self._registry, self.checks, self._console_of = registry, checks, console_of
+        self._build_registry = build_registry
+        self.checks = checks
+        self._console_of = console_of
         self._guard, self._requires_certificate = guard, requires_certificate
         self.timeout_s, self._connections_max = timeout_s, connections_max
         self._open: dict[asyncio.Transport, None] = {}
@@ -133,7 +136,7 @@ class MetricsHttp:
         from dynamo_node.api.http.routes import start_application
 
         return await start_application(
-            self._registry,
+            self._build_registry(),
             self.checks,
             self._console_of if has_console else None,
             self._guard,
@@ -235,7 +238,7 @@ class _Connection(asyncio.Protocol):
 async def start_metrics_http(
     host: str,
     port: int,
-    registry: CollectorRegistry,
+    build_registry: Callable[[], CollectorRegistry],
     ready: Callable[[], bool],
     *,
     has_quorum: Callable[[], bool] = lambda: True,
@@ -256,7 +259,7 @@ async def start_metrics_http(
     """
     checks = {"ready": lambda: ready() and has_quorum(), "local": ready, "live": lambda: True}
     server = MetricsHttp(
-        registry,
+        build_registry,
         checks,
         timeout_s,
         connections_max,
