@@ -1,8 +1,9 @@
 """The version line printed by `--version`."""
 
 import platform
+import re
 from functools import cache
-from importlib.metadata import PackageNotFoundError, version
+from importlib.metadata import PackageNotFoundError, distribution
 
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.util.build import BUILD
@@ -14,9 +15,12 @@ DISTRIBUTION = "dynamo-kv"
 def installed_version() -> str:
     """Return the release number, such as `0.1.0`."""
     try:
-        return version(DISTRIBUTION)
+        installed = distribution(DISTRIBUTION)
     except PackageNotFoundError:
         return "not installed"
+    # `installed.version` would parse the whole README as an email, at every start of a node.
+    field = re.search(r"^Version: (\S+)", installed.read_text("METADATA") or "", re.MULTILINE)
+    return field[1] if field else installed.version
 
 
 def version_of(program: str) -> str:

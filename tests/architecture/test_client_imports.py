@@ -77,6 +77,16 @@ def test_reads_and_writes_import_no_heavy_module():
     assert [name for name in imported if f"{name}.".startswith(prefixes)] == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("package", ["dynamo_client", "dynamo_client.sync"])
+def test_the_import_alone_loads_no_networking(package):
+    program = f"import sys, {package}; print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=120)
+    assert "dynamo_client.errors" in imported.split()
+    late = ("asyncio.", "ssl.", "dynamo.messages.", "dynamo.wire.", "dynamo_client._cluster.")
+    assert [name for name in imported.split() if f"{name}.".startswith(late)] == []
+
+
 @pytest.mark.parametrize("package", [dynamo_client, sync])
 def test_every_export_can_be_imported(package):
     assert all(hasattr(package, name) for name in package.__all__)

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import PurePosixPath
 from typing import IO, Any, Final, cast
-from zipfile import ZipFile
+lazy from zipfile import ZipFile
 
 from dynamo.toolkit.inputs.errors import InputError
 

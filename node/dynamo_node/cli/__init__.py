@@ -8,6 +8,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
+lazy import typer
+
 from dynamo.entrypoints import INTERRUPTED
 from dynamo.toolkit.process.command import INVALID_USAGE, Command
 
@@ -41,8 +43,6 @@ def _run_node_directly(words: Sequence[str]) -> None:
     """Run a node and exit, if `words` are a plain and valid `run` command."""
     if not words or words[0] != "run":
         return
-    import typer
-
     from dynamo_node.cli.plain_options import parse_plain_options
     from dynamo_node.cli.run import run
 
@@ -51,9 +51,9 @@ def _run_node_directly(words: Sequence[str]) -> None:
         return
     try:
         run(**arguments)
-    except typer.BadParameter:
-        return  # Nothing has been done yet, and Typer reports it with the usage.
-    except typer.Exit as ended:
-        sys.exit(ended.exit_code)
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
+    except Exception as error:
+        # Nothing has been done before a BadParameter, and Typer reports it with the usage.
+        if not isinstance(error, typer.BadParameter):
+            raise

@@ -18,6 +18,7 @@ from dynamo.toolkit.terminal.help import group_commands
 from dynamo.wire.version import version_of
 from dynamo_node.cli.certs import certs_app
 from dynamo_node.cli.keys import keys_app
+from dynamo_node.cli.plain_options import adapt_to_typer
 from dynamo_node.cli.run import AllowUnauthenticated, run
 from dynamo_node.config.loader import load
 from dynamo_node.config.renderer import render
@@ -61,6 +62,7 @@ def options(
 
 
 @app.command()
+@adapt_to_typer
 def up(
     nodes: Annotated[
         int | None,
@@ -173,7 +175,7 @@ def up(
     raise typer.Exit(run_cluster(replace(chosen, allows_unauthenticated=allow_unauthenticated)))
 
 
-app.command()(run)
+app.command()(adapt_to_typer(run))
 app.command()(verify)
 app.command()(recover)
 app.add_typer(certs_app)

@@ -1,19 +1,61 @@
-"""Read a plain, valid command line from a command's Typer declarations, without Typer's parser.
+"""Read a plain, valid command line without Typer, which would add a third to a node's start.
 
-That parser loads Pydantic, which would add a quarter to a node's start. This one accepts only
-`--flag`, `--name value`, `--name=value` and environment variables, and gives what Typer would. It
-leaves everything else to Typer: help, mistakes, and unusual spellings of numbers and booleans.
+A command declares its options once, with `Option`. `parse_plain_options` accepts only `--flag`,
+`--name value`, `--name=value` and environment variables, and gives what Typer would. It leaves
+everything else to Typer: help, mistakes, and unusual spellings of numbers and booleans.
 """
 
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
 from inspect import Parameter, signature
 from pathlib import Path
-from typing import get_args
+from typing import Annotated, Any, NamedTuple, get_args
+
+lazy import typer
 
 _BOOLEANS = {"1": True, "true": True, "0": False, "false": False}
 _INTEGER = re.compile("0|[1-9][0-9]{0,9}")
+
+
+class Option(NamedTuple):
+    """The arguments of `typer.Option` that both parsers honour."""
+
+    flag: str = ""
+    """For a boolean, so that it has no `--no-` form. It must be the parameter's name."""
+    help: str | None = None
+    metavar: str | None = None
+    envvar: str | None = None
+    min: int | None = None
+    max: int | None = None
+    hidden: bool = False
+
+
+def adapt_to_typer(command: Callable[..., None]) -> Callable[..., None]:
+    """Return `command` with a `typer.Option` in place of each `Option`."""
+
+    @wraps(command)
+    def adapted(**arguments: object) -> None:
+        command(**arguments)
+
+    declared = signature(command)
+    hints = {name: _adapt_hint(each.annotation) for name, each in declared.parameters.items()}
+    parameters = [
+        each.replace(annotation=hints[name]) for name, each in declared.parameters.items()
+    ]
+    adapted.__annotations__ = hints
+    vars(adapted)["__signature__"] = declared.replace(parameters=parameters)
+    return adapted
+
+
+def _adapt_hint(hint: Any) -> Any:
+    kind, option = get_args(hint)
+    if not isinstance(option, Option):
+        return hint
+    settings = option._asdict()
+    flags = [settings.pop("flag")]
+    return Annotated[kind, typer.Option(*filter(None, flags), **settings)]
 
 
 def parse_plain_options(

@@ -2,23 +2,23 @@
 
 import sys
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-import typer
+lazy import typer
 
 from dynamo.config import parse_workers
 from dynamo.model.workers import index_of, node_of
-from dynamo.toolkit.process.gc_tuning import freeze_new_objects
+from dynamo_node.cli.plain_options import Option
 from dynamo_node.config.loader import load
+from dynamo_node.runtime.importing import importing_server
 
 if TYPE_CHECKING:
     from dynamo_node.observability.logs import LogFormat, LogLevel
 
 Bootstrap = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--bootstrap",
         help="Start a new cluster: treat an empty directory as complete, unless a peer knows an "
         "earlier disk of this node. "
@@ -27,18 +27,18 @@ Bootstrap = Annotated[
 ]
 Auto = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--auto",
         help="Safe on every start. An empty node founds the cluster if all nodes in --config are "
         "empty; otherwise it rebuilds, or joins by itself. With --join it never founds.",
     ),
 ]
 Zone = Annotated[
-    str, typer.Option(metavar="Z", help="With --auto: the zone in which this node enters the ring.")
+    str, Option(metavar="Z", help="With --auto: the zone in which this node enters the ring.")
 ]
 Host = Annotated[
     str,
-    typer.Option(
+    Option(
         metavar="H",
         envvar="DYNAMO_NODE_HOST",
         help="With --auto: the host with which this node enters the ring.",
@@ -46,7 +46,7 @@ Host = Annotated[
 ]
 JoinRegion = Annotated[
     str,
-    typer.Option(
+    Option(
         metavar="R",
         envvar="DYNAMO_NODE_REGION",
         help="With --join: the region of a node for which --config names none.",
@@ -54,7 +54,7 @@ JoinRegion = Annotated[
 ]
 JoinSeed = Annotated[
     str | None,
-    typer.Option(
+    Option(
         metavar="HOST:PORT[,…]",
         envvar="DYNAMO_NODE_JOIN",
         help="Members of a running cluster to join; finish with `dynamo member commit join`. "
@@ -63,18 +63,18 @@ JoinSeed = Annotated[
 ]
 WaitForCommit = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--wait-for-commit",
         envvar="DYNAMO_NODE_WAIT_FOR_COMMIT",
         help="With --join: a new node waits for `dynamo member commit`, even with --auto.",
     ),
 ]
 NodeAddress = Annotated[
-    str, typer.Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
+    str, Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
 ]
 AllowUnauthenticated = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--allow-unauthenticated",
         envvar="DYNAMO_NODE_ALLOW_UNAUTHENTICATED",
         help="Trust the network: listen beyond loopback without authenticating clients. Anyone "
@@ -83,7 +83,7 @@ AllowUnauthenticated = Annotated[
 ]
 UpgradeWithout = Annotated[
     str,
-    typer.Option(
+    Option(
         metavar="NODE[,…]",
         envvar="DYNAMO_NODE_UPGRADE_WITHOUT",
         help="With data from before the last release: do not wait for these nodes, which cannot "
@@ -93,7 +93,7 @@ UpgradeWithout = Annotated[
 
 Workers = Annotated[
     str | None,
-    typer.Option(
+    Option(
         metavar="N|auto",
         envvar="DYNAMO_NODE_WORKERS",
         help="Override the number of worker processes; auto is one per core.",
@@ -102,8 +102,8 @@ Workers = Annotated[
 
 
 def run(
-    config: Annotated[Path, typer.Option(help="Configuration file (cluster.yml).")],
-    name: Annotated[str, typer.Option(help="Name of the node to run.")],
+    config: Annotated[Path, Option(help="Configuration file (cluster.yml).")],
+    name: Annotated[str, Option(help="Name of the node to run.")],
     auto: Auto = False,
     bootstrap: Bootstrap = False,
     join: JoinSeed = None,
@@ -112,19 +112,19 @@ def run(
     host: Host = "",
     region: JoinRegion = "",
     workers: Workers = None,
-    data: Annotated[Path | None, typer.Option(help="Override the node's data directory.")] = None,
+    data: Annotated[Path | None, Option(help="Override the node's data directory.")] = None,
     cluster_id: Annotated[
-        str | None, typer.Option(metavar="HEX", help="Override the cluster id.")
+        str | None, Option(metavar="HEX", help="Override the cluster id.")
     ] = None,
     log_format: Annotated[
-        str, typer.Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
+        str, Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
     ] = "auto",
     log_level: Annotated[
-        str, typer.Option(metavar="debug|info|warning", help="Minimum log level.")
+        str, Option(metavar="debug|info|warning", help="Minimum log level.")
     ] = "info",
     watchdog_s: Annotated[
         int | None,
-        typer.Option(
+        Option(
             metavar="SECONDS",
             min=1,
             max=86_400,
@@ -132,7 +132,7 @@ def run(
             help="Exit if the node hangs this long, for a supervisor that only restarts on exit.",
         ),
     ] = None,
-    lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
+    lifeline_fd: Annotated[int | None, Option(hidden=True)] = None,
     wait_for_commit: WaitForCommit = False,
     allow_unauthenticated: AllowUnauthenticated = False,
     upgrade_without: UpgradeWithout = "",
@@ -158,8 +158,7 @@ def run(
     cluster = load(config)
 
     # Imported late: only this command needs the servers.
-    with freeze_new_objects():
-        _import_plain_structlog()
+    with importing_server():
         from dynamo.toolkit.process.liveness import find_timer
         from dynamo_node.runtime.auto_start import AutoOptions, check_options
         from dynamo_node.runtime.daemon import serve
@@ -189,16 +188,5 @@ def run(
     if auto:
         how = AutoOptions(join or "", zone, host, region, wait_for_commit)
         check_options(how)
-        raise typer.Exit(run_node(options, partial(serve_watched, auto=how)))
-    raise typer.Exit(run_node(options, partial(serve_watched, join=join)))
-
-
-def _import_plain_structlog() -> None:
-    """structlog loads rich and Pygments if it can, for tracebacks that a node never shows."""
-    if "rich" in sys.modules:
-        return
-    sys.modules["rich"] = None  # type: ignore[assignment]
-    try:
-        import_module("structlog")
-    finally:
-        del sys.modules["rich"]
+        sys.exit(run_node(options, partial(serve_watched, auto=how)))
+    sys.exit(run_node(options, partial(serve_watched, join=join)))

@@ -24,7 +24,7 @@ from dynamo.kernel.node_core import (
     build_initial_topology,
     load_membership,
 )
-from dynamo.membership.reconfiguration.epochs import EPOCH_STATE
+from dynamo.membership.reconfiguration.epochs import EPOCH_STATE, EpochState
 from dynamo.membership.topology import Topology
 from dynamo.membership.upgrade import ACTIVE_PROTOCOL
 from dynamo.messages.hello import Hello
@@ -99,8 +99,12 @@ FloorWaiter = Callable[[Engine, Topology], Awaitable[None]]
 """Returns once a store below the floor may be raised to it (`older_store`)."""
 
 
-def build_initial_ring(config: ClusterConfig) -> Ring:
-    """Compute the first ring from cluster.yml. The result is the same on every node."""
+def build_initial_ring(config: ClusterConfig, stored: Ring | None = None) -> Ring:
+    """Compute the first ring from cluster.yml. The result is the same on every node.
+
+    A node with a `stored` ring only compares the two rings' members and regions. It gets its own
+    back if those are equal, because planning can take seconds.
+    """
     members = assign_hosts(
         [
             Member(each.name, each.configured_host, each.zone, float(each.weight))
@@ -108,6 +112,12 @@ def build_initial_ring(config: ClusterConfig) -> Ring:
         ],
         {node.name: node.address for node in config.nodes},
     )
+    if stored is not None and set(stored.members) == set(members):
+        regions = {name: region.name for region in stored.regions for name in region.members}
+        slots = tuple((name, slot) for slot, name in enumerate(config.regions))
+        listed = {node.name: node.region for node in config.nodes if node.region}
+        if (regions, stored.slots) == (listed, slots):
+            return stored
     return plan_first_ring(members, config)
 
 
@@ -224,8 +234,10 @@ async def _open_core(
     loop = asyncio.get_running_loop()
     store, recovery = await loop.run_in_executor(None, opener)
     try:
-        if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
-            origin = Origin(build_initial_topology(build_initial_ring(config), config))
+        state = store.get_meta(EPOCH_STATE)
+        if find_origin is None or state is not None:
+            ring = None if state is None else EpochState.decoded(state).topology.ring
+            origin = Origin(build_initial_topology(build_initial_ring(config, ring), config))
         else:
             origin = await find_origin(recovery.fresh)
         initial, roster, seeds = origin

@@ -7,21 +7,24 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import prometheus_client  # noqa: F401 (a scrape must not load it on the event loop)
-
 from dynamo.config import ConfigError
 from dynamo.toolkit.process.command import Command
-from dynamo.toolkit.process.workers.control import Channel
-from dynamo.toolkit.process.workers.watchdog import Watchdog
 from dynamo_node.config.loader import parse
-from dynamo_node.runtime.daemon import serve
 from dynamo_node.runtime.directory import CannotStart
-from dynamo_node.runtime.run import RunOptions, run
-from dynamo_node.workers.parent import Parent, WorkerSettings
+from dynamo_node.runtime.importing import importing_server
 
 
 def main(name: str, channel_fd: str, reverse_fd: str, stderr_fd: str, readiness_fd: str) -> int:
     """Serve until SIGTERM or the first worker's exit, and return the exit status."""
+    with importing_server():
+        import prometheus_client  # noqa: F401 (a scrape must not load it on the event loop)
+
+        from dynamo.toolkit.process.workers.control import Channel
+        from dynamo.toolkit.process.workers.watchdog import Watchdog
+        from dynamo_node.runtime.daemon import serve
+        from dynamo_node.runtime.run import RunOptions, run
+        from dynamo_node.workers.parent import Parent, WorkerSettings
+
     channel = Channel(socket.socket(fileno=int(channel_fd)))
     watchdog = Watchdog(Channel(socket.socket(fileno=int(reverse_fd))), int(stderr_fd))
     try:

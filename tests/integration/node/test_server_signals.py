@@ -87,25 +87,21 @@ async def test_sighup_stops_a_node_cleanly(tmp_path):
         assert "(exit status 0)" in cluster.up.all_output()
 
 
-INTERRUPTED_IMPORT = """
+INTERRUPTED_START = """
 import os, signal
 from dynamo.entrypoints import dynamo_node
 from dynamo_node.runtime import daemon
 
-def import_routes():
-    os.kill(os.getpid(), signal.SIGINT)
-    raise AttributeError("a library of the console is for another version of Python")
-
-daemon.import_routes = import_routes
+daemon.tune_process = lambda: os.kill(os.getpid(), signal.SIGINT)
 dynamo_node()
 """
 
 
-async def test_ctrl_c_and_a_broken_http_library_do_not_harm_a_restart(tmp_path):
+async def test_ctrl_c_does_not_harm_a_restart(tmp_path):
     async with ClusterProcess(tmp_path / "data", 1, "--no-restart"):
         pass
     options = "run", "--config", str(tmp_path / "data/cluster.yml"), "--name", "n1"
     for _ in range(2):
-        node = await run(sys.executable, "-c", INTERRUPTED_IMPORT, *options)
+        node = await run(sys.executable, "-c", INTERRUPTED_START, *options)
         assert node.status == 0, node.all_output()
         assert '"clean": true' in node.all_output()
