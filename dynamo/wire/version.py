@@ -1,9 +1,10 @@
 """The version line printed by `--version`."""
 
 import platform
-import re
+import sys
 from functools import cache
-from importlib.metadata import PackageNotFoundError, distribution
+from glob import iglob
+lazy from importlib import metadata
 
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.util.build import BUILD
@@ -14,13 +15,15 @@ DISTRIBUTION = "dynamo-kv"
 @cache
 def installed_version() -> str:
     """Return the release number, such as `0.1.0`."""
+    # A wheel's folder names the release. Loading `metadata` would add 15 ms to a node's start.
+    prefix, suffix = f"{DISTRIBUTION.replace('-', '_')}-", ".dist-info"
+    for folder in sys.path:
+        for name in iglob(f"{prefix}*{suffix}", root_dir=folder):
+            return name.removeprefix(prefix).removesuffix(suffix)
     try:
-        installed = distribution(DISTRIBUTION)
-    except PackageNotFoundError:
+        return metadata.version(DISTRIBUTION)
+    except metadata.PackageNotFoundError:
         return "not installed"
-    # `installed.version` would parse the whole README as an email, at every start of a node.
-    field = re.search(r"^Version: (\S+)", installed.read_text("METADATA") or "", re.MULTILINE)
-    return field[1] if field else installed.version
 
 
 def version_of(program: str) -> str:

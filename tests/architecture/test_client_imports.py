@@ -83,7 +83,7 @@ def test_the_import_alone_loads_no_networking(package):
     program = f"import sys, {package}; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=120)
     assert "dynamo_client.errors" in imported.split()
-    late = ("asyncio.", "ssl.", "dynamo.messages.", "dynamo.wire.", "dynamo_client._cluster.")
+    late = ("asyncio.", "ssl.", "dynamo.ring.", "dynamo.wire.", "dynamo_client._cluster.")
     assert [name for name in imported.split() if f"{name}.".startswith(late)] == []
 
 

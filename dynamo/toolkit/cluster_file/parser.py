@@ -6,9 +6,9 @@ Settings and their defaults are defined in `dynamo.config` and `dynamo.limits`.
 import warnings
 from collections.abc import Iterable
 from dataclasses import fields, is_dataclass
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, get_args
+lazy from difflib import get_close_matches
 
 from dynamo.config import (
     PRESETS,

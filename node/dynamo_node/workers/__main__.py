@@ -17,7 +17,7 @@ from dynamo_node.runtime.importing import importing_server
 def main(name: str, channel_fd: str, reverse_fd: str, stderr_fd: str, readiness_fd: str) -> int:
     """Serve until SIGTERM or the first worker's exit, and return the exit status."""
     with importing_server():
-        import prometheus_client  # noqa: F401 (a scrape must not load it on the event loop)
+        import prometheus_client.core  # noqa: F401 (not on the event loop, at a scrape)
 
         from dynamo.toolkit.process.workers.control import Channel
         from dynamo.toolkit.process.workers.watchdog import Watchdog
