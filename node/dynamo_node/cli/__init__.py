@@ -10,8 +10,7 @@ from typing import Any, NoReturn
 
 lazy import typer
 
-from dynamo.entrypoints import INTERRUPTED
-from dynamo.toolkit.process.command import INVALID_USAGE, Command
+from dynamo.toolkit.process.command import INTERRUPTED, INVALID_USAGE, Command
 
 _EXTRA = ("yaml", "structlog", "uvloop", "lmdb", "grpc", "prometheus_client")
 """Modules installed by the `node` extra."""

@@ -8,9 +8,9 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 from importlib import import_module
+from pathlib import Path
 
 import dynamo
-import dynamo_node
 from dynamo.toolkit.process.extras import format_install_line
 
 
@@ -50,4 +50,4 @@ def _read_stamp(path: str) -> tuple[int, int] | None:
     return status.st_size, status.st_mtime_ns
 
 
-INSTALLED = LateImporter([*dynamo.__path__, *dynamo_node.__path__])
+INSTALLED = LateImporter([*dynamo.__path__, str(Path(__file__).parents[2])])
