@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
+from importlib import import_module
 from typing import Any
 
 from grpc import StatusCode
@@ -47,6 +48,8 @@ class Listener:
         Raises InvalidRequest if the environment asks for a server that is unknown or missing.
         """
         self.server = choose_server()
+        if self.server == "ngh2":  # now, because an upgrade may replace it before the first call
+            import_module("dynamo.wire.rpc.nghttp2.connection")
         if self.server == "grpcio":
             log.info("serving gRPC through grpcio, which is slower than ngh2")
         self.options, self.trace = options, trace

@@ -87,7 +87,7 @@ async def test_metrics_and_the_console_are_loaded_on_first_use_in_a_thread(tmp_p
             await db.strong("ledger").put("a", 2)
         assert await node.get("/health") == (200, b'{"ready": true}\n')
         at_start = node.list_imports()
-        assert "dynamo.kernel.kernel" in at_start
+        assert {"dynamo.kernel.kernel", "dynamo.wire.rpc.nghttp2.connection"} <= at_start.keys()
         assert not at_start.keys() & (FOR_METRICS | FOR_CONSOLE | NEVER)
 
         assert b"dynamo_build_info" in (await node.get("/metrics"))[1]
