@@ -11,10 +11,12 @@ from functools import partial
 from importlib import import_module
 from typing import NoReturn
 
-from dynamo.toolkit.process.command import INTERRUPTED
 from dynamo.toolkit.process.gc_tuning import reduce_gc_work
 from dynamo.toolkit.process.platforms import require_posix
 from dynamo.toolkit.terminal.encoding import configure_output
+
+INTERRUPTED = 130
+"""The shell's exit status for SIGINT."""
 
 
 def run_command(module: str, *, default_gc: bool = False) -> NoReturn:

@@ -9,8 +9,6 @@ from dynamo.toolkit.process.extras import format_install_line
 from dynamo.toolkit.terminal import escape_controls
 
 FAILED, INVALID_USAGE = 1, 2
-INTERRUPTED = 130
-"""The shell's exit status for SIGINT."""
 
 
 class Command:

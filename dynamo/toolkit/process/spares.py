@@ -28,7 +28,7 @@ from dynamo.toolkit.process.exec_tied import PR_SET_PDEATHSIG
 PYTHON_MODULE = (sys.executable, "-P", "-m")
 """The start of every command that a spare can run."""
 NODE_MODULES = (
-    "dynamo_node.cli.run",
+    "dynamo_node.cli.commands",
     "dynamo_node.runtime.daemon",
     "dynamo_node.runtime.run",
     "encodings.idna",

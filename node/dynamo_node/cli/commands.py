@@ -18,15 +18,14 @@ from dynamo.toolkit.terminal.help import group_commands
 from dynamo.wire.version import version_of
 from dynamo_node.cli.certs import certs_app
 from dynamo_node.cli.keys import keys_app
-from dynamo_node.cli.plain_options import adapt_to_typer
 from dynamo_node.cli.run import AllowUnauthenticated, run
 from dynamo_node.config.loader import load
-from dynamo_node.config.renderer import render
-from dynamo_node.local.secure import secure_config
-from dynamo_node.local.up import UpOptions
-from dynamo_node.local.up import up as run_cluster
-from dynamo_node.local.wan import add_wan_delay
 from dynamo_node.recovery.commands import recover, verify
+lazy from dynamo_node.config.renderer import render
+lazy from dynamo_node.local.secure import secure_config
+lazy from dynamo_node.local.up import UpOptions
+lazy from dynamo_node.local.up import up as run_cluster
+lazy from dynamo_node.local.wan import add_wan_delay
 
 app = typer.Typer(
     name="dynamo-node",
@@ -62,7 +61,6 @@ def options(
 
 
 @app.command()
-@adapt_to_typer
 def up(
     nodes: Annotated[
         int | None,
@@ -175,7 +173,7 @@ def up(
     raise typer.Exit(run_cluster(replace(chosen, allows_unauthenticated=allow_unauthenticated)))
 
 
-app.command()(adapt_to_typer(run))
+app.command()(run)
 app.command()(verify)
 app.command()(recover)
 app.add_typer(certs_app)

@@ -1,15 +1,14 @@
-"""The options of `dynamo-node run`, apart from the other commands, which a node does not load."""
+"""The command `dynamo-node run`."""
 
 import sys
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
-lazy import typer
+import typer
 
 from dynamo.config import parse_workers
 from dynamo.model.workers import index_of, node_of
-from dynamo_node.cli.plain_options import Option
 from dynamo_node.config.loader import load
 from dynamo_node.runtime.importing import importing_server
 
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 
 Bootstrap = Annotated[
     bool,
-    Option(
+    typer.Option(
         "--bootstrap",
         help="Start a new cluster: treat an empty directory as complete, unless a peer knows an "
         "earlier disk of this node. "
@@ -27,18 +26,18 @@ Bootstrap = Annotated[
 ]
 Auto = Annotated[
     bool,
-    Option(
+    typer.Option(
         "--auto",
         help="Safe on every start. An empty node founds the cluster if all nodes in --config are "
         "empty; otherwise it rebuilds, or joins by itself. With --join it never founds.",
     ),
 ]
 Zone = Annotated[
-    str, Option(metavar="Z", help="With --auto: the zone in which this node enters the ring.")
+    str, typer.Option(metavar="Z", help="With --auto: the zone in which this node enters the ring.")
 ]
 Host = Annotated[
     str,
-    Option(
+    typer.Option(
         metavar="H",
         envvar="DYNAMO_NODE_HOST",
         help="With --auto: the host with which this node enters the ring.",
@@ -46,7 +45,7 @@ Host = Annotated[
 ]
 JoinRegion = Annotated[
     str,
-    Option(
+    typer.Option(
         metavar="R",
         envvar="DYNAMO_NODE_REGION",
         help="With --join: the region of a node for which --config names none.",
@@ -54,7 +53,7 @@ JoinRegion = Annotated[
 ]
 JoinSeed = Annotated[
     str | None,
-    Option(
+    typer.Option(
         metavar="HOST:PORT[,…]",
         envvar="DYNAMO_NODE_JOIN",
         help="Members of a running cluster to join; finish with `dynamo member commit join`. "
@@ -63,18 +62,18 @@ JoinSeed = Annotated[
 ]
 WaitForCommit = Annotated[
     bool,
-    Option(
+    typer.Option(
         "--wait-for-commit",
         envvar="DYNAMO_NODE_WAIT_FOR_COMMIT",
         help="With --join: a new node waits for `dynamo member commit`, even with --auto.",
     ),
 ]
 NodeAddress = Annotated[
-    str, Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
+    str, typer.Option(metavar="HOST:PORT", help="Address of a joining node not listed in --config.")
 ]
 AllowUnauthenticated = Annotated[
     bool,
-    Option(
+    typer.Option(
         "--allow-unauthenticated",
         envvar="DYNAMO_NODE_ALLOW_UNAUTHENTICATED",
         help="Trust the network: listen beyond loopback without authenticating clients. Anyone "
@@ -83,7 +82,7 @@ AllowUnauthenticated = Annotated[
 ]
 UpgradeWithout = Annotated[
     str,
-    Option(
+    typer.Option(
         metavar="NODE[,…]",
         envvar="DYNAMO_NODE_UPGRADE_WITHOUT",
         help="With data from before the last release: do not wait for these nodes, which cannot "
@@ -93,7 +92,7 @@ UpgradeWithout = Annotated[
 
 Workers = Annotated[
     str | None,
-    Option(
+    typer.Option(
         metavar="N|auto",
         envvar="DYNAMO_NODE_WORKERS",
         help="Override the number of worker processes; auto is one per core.",
@@ -102,8 +101,8 @@ Workers = Annotated[
 
 
 def run(
-    config: Annotated[Path, Option(help="Configuration file (cluster.yml).")],
-    name: Annotated[str, Option(help="Name of the node to run.")],
+    config: Annotated[Path, typer.Option(help="Configuration file (cluster.yml).")],
+    name: Annotated[str, typer.Option(help="Name of the node to run.")],
     auto: Auto = False,
     bootstrap: Bootstrap = False,
     join: JoinSeed = None,
@@ -112,19 +111,19 @@ def run(
     host: Host = "",
     region: JoinRegion = "",
     workers: Workers = None,
-    data: Annotated[Path | None, Option(help="Override the node's data directory.")] = None,
+    data: Annotated[Path | None, typer.Option(help="Override the node's data directory.")] = None,
     cluster_id: Annotated[
-        str | None, Option(metavar="HEX", help="Override the cluster id.")
+        str | None, typer.Option(metavar="HEX", help="Override the cluster id.")
     ] = None,
     log_format: Annotated[
-        str, Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
+        str, typer.Option(metavar="auto|json|text", help="auto: text on a terminal, else json.")
     ] = "auto",
     log_level: Annotated[
-        str, Option(metavar="debug|info|warning", help="Minimum log level.")
+        str, typer.Option(metavar="debug|info|warning", help="Minimum log level.")
     ] = "info",
     watchdog_s: Annotated[
         int | None,
-        Option(
+        typer.Option(
             metavar="SECONDS",
             min=1,
             max=86_400,
@@ -132,7 +131,7 @@ def run(
             help="Exit if the node hangs this long, for a supervisor that only restarts on exit.",
         ),
     ] = None,
-    lifeline_fd: Annotated[int | None, Option(hidden=True)] = None,
+    lifeline_fd: Annotated[int | None, typer.Option(hidden=True)] = None,
     wait_for_commit: WaitForCommit = False,
     allow_unauthenticated: AllowUnauthenticated = False,
     upgrade_without: UpgradeWithout = "",

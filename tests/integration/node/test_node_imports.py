@@ -19,12 +19,9 @@ FOR_METRICS = {"aiohttp", "prometheus_client"}
 FOR_CONSOLE = {"dynamo_node.api.console.app", "jinja2", "pygal"}
 NEVER = {
     "dynamo_client",
-    "dynamo_node.cli.commands",
     "dynamo_node.local.up",
-    "pydantic",
     "pygments",
     "rich",
-    "typer",
 }
 NODE = """
 import importlib.abc, os, sys, threading
@@ -88,7 +85,7 @@ async def test_metrics_and_the_console_are_loaded_on_first_use_in_a_thread(tmp_p
         assert await node.get("/health") == (200, b'{"ready": true}\n')
         at_start = node.list_imports()
         assert {"dynamo.kernel.kernel", "dynamo.wire.rpc.nghttp2.connection"} <= at_start.keys()
-        assert not at_start.keys() & (FOR_METRICS | FOR_CONSOLE | NEVER)
+        assert at_start.keys() & (FOR_METRICS | FOR_CONSOLE | NEVER) == set()
 
         assert b"dynamo_build_info" in (await node.get("/metrics"))[1]
         assert node.list_imports().keys() & (FOR_METRICS | FOR_CONSOLE) == FOR_METRICS
