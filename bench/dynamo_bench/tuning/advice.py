@@ -7,10 +7,11 @@ from typing import Any, NamedTuple
 from rich.table import Table
 from rich.text import Text
 
+from dynamo.model.pr import DEFAULT_PR
 from dynamo.toolkit.staleness.wars import round_figure
 from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.output import numeric_columns
-from dynamo_bench.tuning.choices import QuorumChoice
+from dynamo_bench.tuning.choices import USUAL_N, QuorumChoice
 from dynamo_bench.tuning.entries import format_entry
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.requirements import Requirements, ToleranceCheck, find_unmet
@@ -19,6 +20,7 @@ from dynamo_bench.tuning.traffic import TrafficSummary
 NOTHING_QUALIFIES = "No configuration meets all requirements."
 RANKING_ORDER = (
     "The recommendation comes first, then measured before modelled settings, each by p99. "
+    "An N above the usual one must be faster in proportion. "
     "Without --survive, W=1 comes last. Rows without a number miss a requirement."
 )
 MUCH_SLOWER = 1.1
@@ -55,8 +57,9 @@ def rank_choices(
     requirements: Requirements,
     traffic: TrafficSummary,
     check: ToleranceCheck | None = None,
+    usual_n: int = USUAL_N,
 ) -> list[Advice]:
-    """Sort by the number of unmet requirements, then traffic-weighted p99, then N.
+    """Sort by the number of unmet requirements, then `QuorumChoice.weigh_cost`, then N.
 
     Unless a failure to survive is given, W=1 comes after the rest.
     """
@@ -64,7 +67,7 @@ def rank_choices(
     def sort_key(advice: Advice) -> tuple[int, bool, float, int]:
         choice = advice.choice
         is_risky = choice.w == 1 and requirements.tolerance is None
-        return len(advice.lacks), is_risky, choice.weigh_p99_ms(traffic.read_share), choice.n
+        return len(advice.lacks), is_risky, choice.weigh_cost(traffic.read_share, usual_n), choice.n
 
     return sorted(
         (
@@ -158,5 +161,12 @@ def format_table_config(
     choice: QuorumChoice, table: str, entry: Mapping[str, Any] | None = None
 ) -> str:
     """Return the table's entry for cluster.yml; `entry` is its present one."""
-    chosen = {"n": choice.n, "r": choice.r, "w": choice.w, "sloppy": not choice.is_strict}
+    chosen: dict[str, Any] = {
+        "n": choice.n,
+        "r": choice.r,
+        "w": choice.w,
+        "sloppy": not choice.is_strict,
+    }
+    if choice.allows_partial_reads and choice.pr != (entry or {}).get("pr", DEFAULT_PR):
+        chosen["pr"] = choice.pr
     return format_entry(table, chosen, entry)

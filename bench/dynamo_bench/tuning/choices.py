@@ -23,6 +23,7 @@ from dynamo_bench.harness.histogram import LatencyHistogram
 from dynamo_bench.harness.measure import build_histogram
 from dynamo_bench.harness.result import READING, WRITING, BenchResult
 
+USUAL_N = 3
 AGES_MS = (0.0, *np.geomspace(0.1, 100_000, 121).tolist())
 """Write ages at which the model is evaluated; values between them are interpolated."""
 
@@ -86,6 +87,10 @@ class QuorumChoice(NamedTuple):
         mean_ms = read_share * self.read_p99_ms + (1 - read_share) * self.write_p99_ms
         return inf if isnan(mean_ms) else mean_ms
 
+    def weigh_cost(self, read_share: float, usual_n: int) -> float:
+        """Like `weigh_p99_ms`, but more copies than usual must be faster in proportion."""
+        return self.weigh_p99_ms(read_share) * max(1.0, self.n / usual_n)
+
     def stale_after(self, age_ms: float) -> float:
         """Interpolate the stale fraction at `age_ms` after a write."""
         at = bisect(self.stale, (age_ms, 2.0))
@@ -127,17 +132,21 @@ def choices_from_results(results: Iterable[BenchResult]) -> list[QuorumChoice]:
 def choices_from_model(trials: Trials) -> list[QuorumChoice]:
     n = len(trials.committed)
     reads, writes = (
-        [(find_quantile(row, P99), find_quantile(row, TAIL_QUANTILE)) for row in times]
-        for times in (trials.answered, trials.committed)
+        [_find_percentiles(name, row) for row in times]
+        for name, times in (("read", trials.answered), ("write", trials.committed))
     )
     choices = []
     for r, w in product(range(1, n + 1), repeat=2):
         shares = trials.stale_shares(r, w, np.array(AGES_MS)).tolist()
         stale = list(zip(AGES_MS, shares, strict=True))
-        (read_p99_ms, read_p999_ms), (write_p99_ms, write_p999_ms) = reads[r - 1], writes[w - 1]
-        choice = QuorumChoice(n, r, w, read_p99_ms, write_p99_ms, stale, {})
-        choices.append(choice._replace(read_p999_ms=read_p999_ms, write_p999_ms=write_p999_ms))
+        latencies = reads[r - 1] | writes[w - 1]
+        choices.append(QuorumChoice(n, r, w, stale=stale, failed={}, **latencies))
     return choices
+
+
+def _find_percentiles(operation: str, samples: Array) -> dict[str, Any]:
+    shares = {"p50": 0.5, "p99": P99, "p999": TAIL_QUANTILE}
+    return {f"{operation}_{name}_ms": find_quantile(samples, at) for name, at in shares.items()}
 
 
 def choice_from_outlook(n: int, r: int, w: int, outlook: RegionOutlook) -> QuorumChoice:
@@ -165,10 +174,8 @@ def with_latencies(
     for name, (samples, count) in (("read", reads), ("write", writes)):
         figures[f"{name}_samples"] = count
         if len(samples):
-            quantile = partial(find_quantile, samples)
-            figures |= {f"{name}_p50_ms": quantile(0.5), f"{name}_p99_ms": quantile(P99)}
-            figures[f"{name}_p999_ms"] = quantile(TAIL_QUANTILE)
-            figures[f"{name}_error_ms"] = estimate_error_ms(quantile, count)
+            figures |= _find_percentiles(name, samples)
+            figures[f"{name}_error_ms"] = estimate_error_ms(partial(find_quantile, samples), count)
     return choice._replace(**figures)
 
 

@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dynamo.model.stale_reads import OWN_WRITES_WARNING
-from dynamo_bench.harness import output
+from dynamo.config import NODES_MAX
 from dynamo_bench.harness.options import (
     REPLICA_COUNTS,
     Json,
@@ -16,19 +15,21 @@ from dynamo_bench.harness.options import (
     refuse_options,
     warn_unused,
 )
-from dynamo_bench.harness.result import load_results
 from dynamo_bench.harness.scratch import run_interruptibly
-from dynamo_bench.tuning.pbs.command import DEFAULT_FIT, Fit, Seeds, load_model, simulate_trials
+from dynamo_bench.tuning.pbs.command import DEFAULT_FIT, Fit, Seeds, load_model
 from dynamo_bench.tuning.regions.options import RoundTrips, Users, expand_matrix
 from dynamo_client import connect
 
 if TYPE_CHECKING:  # keep numpy out of --help
-    from dynamo_bench.tuning.choices import QuorumChoice
-    from dynamo_bench.tuning.live.recommendation import Question, Recommendation
+    from dynamo_bench.tuning.live.question import Question
+    from dynamo_bench.tuning.live.recommendation import Recommendation
 
-TRIALS = 200_000
 TIMEOUT_MS = 3000
 SOURCE_HINT = "For your own cluster, pass --seeds."
+NEEDS_REGIONS = (
+    "these options need regions; give their round trips in ms, such as --rtt eu:us=80, or the "
+    "--seeds of a cluster that has regions; a sweep cannot be used"
+)
 
 Sweep = Annotated[
     Path | None,
@@ -79,7 +80,8 @@ def tune(
         typer.Option(
             "--n",
             metavar="N[,…]",
-            help="Replication factors to model; with --seeds, also the table's.",
+            help="Replication factors to consider. [default: the table's, 3 and 5]",
+            show_default=False,
         ),
     ] = "3",
     workload: Annotated[
@@ -97,7 +99,12 @@ def tune(
     ] = None,
     strong: Annotated[bool, typer.Option("--strong", help="Place a strong table.")] = False,
     trial: Annotated[
-        bool, typer.Option("--trial", help="With --seeds: measure the best on scratch tables.")
+        bool,
+        typer.Option(
+            "--trial",
+            help="Measure the best on scratch tables of the cluster, and rehearse the failure of "
+            "--survive on a local copy of it.",
+        ),
     ] = False,
     rate: Annotated[
         float | None,
@@ -116,26 +123,36 @@ def tune(
     ] = 60,
     report: Annotated[
         Path | None,
-        typer.Option(dir_okay=False, help="With --seeds: write the comparison to this HTML file."),
+        typer.Option(dir_okay=False, help="Write the results, with charts, to this HTML file."),
     ] = None,
+    nodes: Annotated[
+        int | None, typer.Option(min=1, max=NODES_MAX, help="Assume this many nodes.")
+    ] = None,
+    zones: Annotated[
+        int | None, typer.Option(min=1, max=NODES_MAX, help="Assume this many zones.")
+    ] = None,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss",
+            help="With --survive: require only availability. The newest writes may be lost.",
+        ),
+    ] = False,
+    show_all: Annotated[bool, typer.Option("--all", help="Also rank every candidate.")] = False,
 ) -> None:
     """Recommend N, R and W, and with regions a placement, for your requirements.
 
     Uses a running cluster (--seeds), a sweep or a delay model (--fit); by default, LinkedIn's
-    published delays. It never changes the table. Exit status 1: no configuration qualifies.
+    published delays. It never changes the table, and stops only nodes of its own local copy.
+    Exit status 1: no configuration qualifies.
     """
     from dynamo.toolkit.staleness.regions import RegionalModel
-    from dynamo_bench.tuning.advice import (
-        NOTHING_QUALIFIES,
-        build_ranking_table,
-        format_table_config,
-        is_too_close,
-        rank_choices,
-    )
-    from dynamo_bench.tuning.choices import choices_from_model
     from dynamo_bench.tuning.entries import read_entry
     from dynamo_bench.tuning.live.demand import Demand, build_shop_demand, read_demand
-    from dynamo_bench.tuning.live.recommendation import Question, show
+    from dynamo_bench.tuning.live.display import show
+    from dynamo_bench.tuning.live.question import Question
+    from dynamo_bench.tuning.live.rehearsing import choose_phase_s
+    from dynamo_bench.tuning.offline import advise_by_fit, advise_by_sweep
     from dynamo_bench.tuning.regions.commands import recommend_design
     from dynamo_bench.tuning.requirements import (
         Requirements,
@@ -143,19 +160,25 @@ def tune(
         parse_staleness,
         parse_tolerance,
     )
-    from dynamo_bench.tuning.tails import count_scarce, explain_scarce
     from dynamo_bench.tuning.workloads.shopping import SERVICES
 
     if (sweep or fit or rtt) and not is_given(context, "seeds"):
         seeds = None  # the command line overrides the environment
-    if not seeds:
-        refuse_options(context, ("trial", "report"), "needs a running cluster; add --seeds")
+    if not survive:
+        refuse_options(context, ("accept_loss",), "applies to a failure; add --survive")
+    if not seeds or nodes or zones:
+        refuse_options(context, ("rate",), "needs a running cluster, without --nodes and --zones")
+        if not survive:
+            problem = "without a running cluster, it can only rehearse a failure; add --survive"
+            refuse_options(context, ("trial",), problem)
     if sweep:
         warn_unused(context, ("n",), "the sweep sets N")
     else:
         warn_unused(context, ("delays",), "it selects among the results of a sweep")
     if not trial:
         refuse_options(context, ("rate", "seconds"), "applies to a trial; add --trial")
+    if report and not report.parent.is_dir():
+        raise typer.BadParameter(f"{report.parent} is no directory", param_hint="--report")
     sources = sum(each is not None for each in (sweep, fit, seeds))
     if sources > 1:
         raise typer.BadParameter("pass only one of a sweep directory, --fit and --seeds")
@@ -170,79 +193,49 @@ def tune(
         _parse_option(rpo, parse_duration_ms, "--rpo"),
         _parse_option(read_p999, parse_duration_ms, "--read-p999"),
         _parse_option(write_p999, parse_duration_ms, "--write-p999"),
+        accept_loss,
     )
     if requirements.stale and requirements.stale.after_ms is None and trace is None:
         raise typer.BadParameter("add an age such as @100ms, or pass --trace", param_hint="--stale")
     by_age = requirements.stale is not None and requirements.stale.after_ms is None
     demand = Demand()
     if trace:
-        demand = read_demand(trace, needs_times=by_age, needs_profile=bool(seeds))
+        demand = read_demand(trace, needs_times=by_age, needs_profile=bool(seeds) or trial)
     if workload and not sweep:
         if trace or workload not in SERVICES:
             problem = f"use one of {', '.join(SERVICES)}, without --trace"
             raise typer.BadParameter(problem, param_hint="--workload")
         demand = build_shop_demand(workload)
-    traffic = demand.traffic
+    counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
+    question = Question(
+        table, requirements, demand, counts, users, strong, nodes=nodes, zones=zones
+    )
+    if trial and requirements.tolerance and requirements.tolerance.nodes_or_zones:
+        question = question._replace(rehearsal_s=choose_phase_s(seconds))
     if seeds:
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
-        counts = parse_choices(n, REPLICA_COUNTS, "--n") if is_given(context, "n") else None
-        question = Question(table, requirements, demand, counts, users, strong)
         trial_s = seconds if is_given(context, "seconds") else demand.options.get("duration")
         asking = _ask_cluster(seeds, question, bool(trace or workload), trial, trial_s, rate)
-        advice = run_interruptibly(asking)
-        show(advice, table, report, as_json=as_json)
-        raise typer.Exit(0 if advice.proposed else 1)
-    if requirements.tolerance and requirements.tolerance.unit in ("host", "zone"):
-        typer.echo(f"Assuming three zones, and a host for each node. {SOURCE_HINT}", err=True)
-    entry = read_entry(table)
-    is_strong = entry is not None and entry.get("conflict_rule") == "strong"
-    choices = _load_choices(sweep, workload, delays) if sweep else []
-    for count in () if sweep else parse_choices(n, REPLICA_COUNTS, "--n"):
-        model = load_model(fit, None, None, expand_matrix(rtt, users), count)
-        if isinstance(model, RegionalModel):
-            options = {"strong": strong or is_strong, "as_json": as_json}
-            is_met = recommend_design(model, users, requirements, traffic, table, **options)
-            raise typer.Exit(0 if is_met else 1)
-        choices += choices_from_model(simulate_trials(model, count, TRIALS, 1))
-    if rtt or users or rpo or strong or (survive and "region" in survive):
-        problem = (
-            "these options need regions; give their round trips in ms, such as --rtt eu:us=80, or "
-            "the --seeds of a cluster that has regions; a sweep cannot be used"
-        )
-        raise typer.BadParameter(problem)
-    if is_strong:
-        choices = [each for each in choices if each.r == each.w == each.n // 2 + 1] or choices
-    ranking = rank_choices(choices, requirements, traffic)
-    best = format_table_config(ranking[0].choice, table, entry) if not ranking[0].lacks else None
-    first, *others = (each.choice for each in ranking[:1] + [a for a in ranking[1:] if not a.lacks])
-    rivals = [each for each in others if is_too_close(first, each, traffic.read_share)]
-    if best and first.r + first.w <= first.n:
-        typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
-    tails = [*requirements.tail_limits_ms]
-    if scarce := count_scarce(choices, tails):
-        typer.echo(
-            explain_scarce(scarce, "sweep", "sweep with more --seconds or a higher --rate"),
-            err=True,
-        )
-    if as_json:
-        close = [dict(zip("nrw", each, strict=False)) for each in rivals]
-        rows = [each.as_json() for each in ranking]
-        output.print_json(
-            {"choices": rows, "cluster_yml": best, "too_close": close, "too_few_samples": scarce}
-        )
     else:
-        out = output.create_console()
-        verdict = f"Recommendation: use n={first.n} r={first.r} w={first.w}"
-        out.print(verdict if best else NOTHING_QUALIFIES, style="bold", highlight=False)
-        out.print(build_ranking_table(ranking, tails))
-        if not sweep:
-            out.print("The latencies and the staleness are modelled.")
-        if rivals:
-            names = "; ".join(f"N={each.n} R={each.r} W={each.w}" for each in rivals)
-            out.print(f"The measurements are too noisy to rank the first against {names}.")
-        if best:
-            out.print(best, markup=False, soft_wrap=True)
-    raise typer.Exit(0 if best else 1)
+        strong = strong or (read_entry(table) or {}).get("conflict_rule") == "strong"
+        model = fit and load_model(fit, None, None, expand_matrix(rtt, users), (counts or [3])[0])
+        if isinstance(model, RegionalModel):
+            refused = "trial", "report", "nodes", "zones"
+            refuse_options(context, refused, "cannot be combined with --rtt")
+            options = {"strong": strong, "as_json": as_json, "shows_all": show_all}
+            is_met = recommend_design(model, users, requirements, demand.traffic, table, **options)
+            raise typer.Exit(0 if is_met else 1)
+        if rtt or users or rpo or (survive and "region" in survive):
+            raise typer.BadParameter(NEEDS_REGIONS)
+        question = question._replace(strong=strong)
+        if model:
+            asking = advise_by_fit(model, question)
+        else:
+            assert sweep is not None, "it is the only source left"
+            asking = advise_by_sweep(sweep, workload, delays, question)
+    advice = run_interruptibly(asking)
+    show(advice, table, report, as_json=as_json, shows_all=show_all)
+    raise typer.Exit(0 if advice.proposed else 1)
 
 
 async def _ask_cluster(
@@ -275,37 +268,3 @@ def _parse_option[T](text: str | None, parse: Callable[[str], T], option: str) -
         return None if text is None else parse(text)
     except BadRequirement as error:
         raise typer.BadParameter(str(error), param_hint=option) from None
-
-
-def _load_choices(
-    directory: Path, workload: str | None, delays: str | None
-) -> "list[QuorumChoice]":
-    from dynamo_bench.tuning.choices import choices_from_results
-
-    results = load_results(directory)
-    if not results:
-        raise typer.BadParameter(f"{directory} is empty; run `dynamo-bench sweep` first")
-    workload = _select({result.traffic.workload for result in results}, workload, "--workload")
-    available = {result.setup.delays for result in results}
-    if delays is None and available > {"none"}:
-        delays, others = "none", " or ".join(sorted(available - {"none"}))
-        typer.echo(f"Assuming no inter-zone delay; otherwise pass --delays {others}.", err=True)
-    delays = _select(available, delays, "--delays")
-    matching = [
-        result
-        for result in results
-        if (result.traffic.workload, result.setup.delays) == (workload, delays)
-    ]
-    if not (ranking := choices_from_results(matching)):
-        raise typer.BadParameter(f"{directory} has no fault-free results; sweep with --faults none")
-    return ranking
-
-
-def _select(available: set[str], requested: str | None, option: str) -> str:
-    """Return the requested value, or the only available one."""
-    if requested in available:
-        return requested
-    if requested or len(available) != 1:
-        listing = ", ".join(sorted(available)) or "nothing"
-        raise typer.BadParameter(f"the sweep has {listing}; choose one", param_hint=option)
-    return next(iter(available))

@@ -5,9 +5,11 @@
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from math import ceil, inf, isnan
 from typing import NamedTuple
 
+from dynamo.config import TableConfig
 from dynamo.util.durations import parse_ms
 from dynamo.util.quantities import format_decimal, format_percentage
 from dynamo_bench.harness.names import ZONES
@@ -70,6 +72,13 @@ class Requirements(NamedTuple):
     """The most recent writes that the loss of a region may take."""
     read_p999_ms: float | None = None
     write_p999_ms: float | None = None
+    accepts_loss: bool = False
+    """Whether the failure may take the newest writes, as long as the table stays available."""
+
+    def accepts_loss_in(self, table: TableConfig) -> bool:
+        """A local table replicates to other regions later; `--rpo` bounds what a region takes."""
+        is_region = self.tolerance is not None and self.tolerance.unit == "region"
+        return self.accepts_loss or (is_region and not table.is_global)
 
     @property
     def tail_limits_ms(self) -> dict[str, float]:
@@ -104,7 +113,10 @@ class Requirements(NamedTuple):
             share, after_ms = self.stale
             when = "" if after_ms is None else f" {format_decimal(after_ms, 6)} ms after a write"
             parts.append(f"at most {format_decimal(100 * share, 6)}% of reads stale{when}")
-        return parts + ([f"survive {self.tolerance.describe()}"] if self.tolerance else [])
+        if self.tolerance:
+            goal = "stay available without" if self.accepts_loss else "survive"
+            parts.append(f"{goal} {self.tolerance.describe()}")
+        return parts
 
 
 def parse_duration_ms(text: str) -> float:
@@ -165,7 +177,8 @@ def find_unmet(
         elif requirements.stale == NEVER_STALE and not choice.is_never_stale:
             yield CAN_BE_STALE
     if requirements.tolerance:
-        yield from (check or check_assumed_zones)(choice, requirements.tolerance)
+        assumed = partial(check_assumed_zones, accepts_loss=requirements.accepts_loss)
+        yield from (check or assumed)(choice, requirements.tolerance)
 
 
 def find_slow_tails(choice: QuorumChoice, requirements: Requirements) -> Iterator[str]:
@@ -175,18 +188,22 @@ def find_slow_tails(choice: QuorumChoice, requirements: Requirements) -> Iterato
             yield f"{name} p99.9 {format_decimal(actual_ms)} ms"
 
 
-def check_assumed_zones(choice: QuorumChoice, tolerance: FaultTolerance) -> Iterator[str]:
-    """Yield the durability and availability problems of losing some nodes or zones.
-
-    Availability comes from the sweep if measured. Otherwise, and for strict tables, which cannot
-    use fallback nodes, the surviving replicas must also form a quorum.
-    """
+def check_assumed_zones(
+    choice: QuorumChoice, tolerance: FaultTolerance, *, accepts_loss: bool = False
+) -> Iterator[str]:
+    """Yield the problems of losing some nodes or zones, if there are no fallback nodes."""
     (count, unit), outage = tolerance, tolerance.describe()
     lost = count * ceil(choice.n / ZONES) if unit == "zone" else count
-    if choice.w <= lost:
+    if (choice.n if accepts_loss else choice.w) <= lost:
         yield f"writes may be lost with {outage}"
-    failed = choice.failed.get(FAULT_OF[unit]) if count == 1 else None
-    if failed is not None and failed > FAILED_MAX:
-        yield f"{format_percentage(failed, 1)} fail without {outage}"
-    elif (failed is None or choice.is_strict) and choice.n - lost < max(choice.r, choice.w):
+    if measured := [*find_measured_failure(choice, tolerance)]:
+        yield from measured
+    elif choice.n - lost < max(choice.r, choice.w):
         yield f"stops without {outage}"
+
+
+def find_measured_failure(choice: QuorumChoice, tolerance: FaultTolerance) -> Iterator[str]:
+    """Yield the share of requests that failed in a sweep with this fault, if it is too high."""
+    fault = FAULT_OF.get(tolerance.unit, "") if tolerance.nodes_or_zones == 1 else ""
+    if (failed := choice.failed.get(fault, 0.0)) > FAILED_MAX:
+        yield f"{format_percentage(failed, 1)} fail without {tolerance.describe()}"

@@ -1,6 +1,6 @@
 """A cluster of real processes whose nodes delay what they send (`shaping` in cluster.yml)."""
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
 from pathlib import Path
@@ -16,7 +16,7 @@ from dynamo_bench.harness.network.addresses import (
 )
 from dynamo_bench.harness.network.conditions import NetworkConditions
 from dynamo_bench.harness.network.proxy import Proxy
-from dynamo_bench.harness.nodes import GRPC, METRICS, NodeGroup
+from dynamo_bench.harness.nodes import GRPC, METRICS, NEW_INTERPRETER, NodeGroup
 
 LIMITS = {"operations_per_client_max": NodeLimits().operations_in_flight_max}
 """One benchmark client represents many, and slow links keep many operations in flight."""
@@ -43,21 +43,27 @@ async def shaped_cluster(
     *,
     use_proxy: bool = False,
     regions: Mapping[str, str] | None = None,
+    node_settings: Mapping[str, Mapping[str, Any]] | None = None,
+    sections: Mapping[str, Any] | None = None,
+    program: Sequence[str] = NEW_INTERPRETER,
+    endpoints: Sequence[str] = (),
 ) -> AsyncIterator[ShapedCluster]:
     """Run one node per entry of `shapings`. Raises CannotMeasure.
 
     `tables` and `timing` are as in cluster.yml. `use_proxy` adds the proxy, to allow partitions.
-    `regions` gives each node's.
+    `regions` gives each node's. `endpoints` names clients that have links of their own at the
+    proxy. The other arguments are those of `NodeGroup`.
     """
     names = list(shapings)
     base = free_base_port((PROXY_OFFSET, LISTEN_OFFSET, GRPC, METRICS), len(names))
     addresses = assign_addresses(
         names, base + PROXY_OFFSET, base + (LISTEN_OFFSET if use_proxy else PROXY_OFFSET)
     )
-    conditions = NetworkConditions(names) if use_proxy else None
+    conditions = NetworkConditions([*names, *endpoints]) if use_proxy else None
     limits = dict.fromkeys(names, LIMITS)
     settings = {
         name: {"shaping": asdict(shaping), "region": (regions or {}).get(name, "")}
+        | dict((node_settings or {}).get(name, {}))
         for name, shaping in shapings.items()
     }
     nodes = NodeGroup(
@@ -68,6 +74,8 @@ async def shaped_cluster(
         tables=tables,
         timing=timing,
         node_settings=settings,
+        sections=sections,
+        program=program,
     )
     async with AsyncExitStack() as stack:
         if conditions is not None:

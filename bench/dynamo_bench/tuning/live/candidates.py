@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -18,8 +18,9 @@ from dynamo.model.stale_reads import (
 from dynamo.toolkit.staleness.regions import Kind, RegionalModel, TableDesign
 from dynamo.toolkit.staleness.store import ClusterModel, Sampler, sample_indexed
 from dynamo.toolkit.staleness.wars import Array, find_quantile
+from dynamo_bench.harness.options import REPLICA_COUNTS
 from dynamo_bench.tuning.advice import Advice, describe_tradeoffs, rank_choices
-from dynamo_bench.tuning.choices import QuorumChoice, choice_from_outlook, with_latencies
+from dynamo_bench.tuning.choices import USUAL_N, QuorumChoice, choice_from_outlook, with_latencies
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.staleness import (
     Scenarios,
@@ -38,6 +39,7 @@ from dynamo_bench.tuning.requirements import (
     FaultTolerance,
     Requirements,
     StalenessLimit,
+    find_measured_failure,
     find_unmet,
 )
 from dynamo_bench.tuning.traffic import TrafficSummary
@@ -45,7 +47,7 @@ from dynamo_bench.tuning.traffic import TrafficSummary
 TRIALS = 100_000
 FAULT_TRIALS_DIVISOR = 4
 """Each of the many faults gets this part of the trials."""
-USUAL_N, LARGE_N = 3, 5
+LARGE_N = 5
 HEDGE_QUANTILE, HEDGE_MS_MIN = 0.95, 2.0
 """When the client hedges a read."""
 
@@ -158,21 +160,32 @@ def make_strict(table: TableConfig) -> TableConfig | None:
     return strict if is_never_stale(strict) and not is_never_stale(table) else None
 
 
+def list_counts(table: TableConfig, holders: int, tolerance: FaultTolerance | None) -> list[int]:
+    """Return the N to consider: the table's, 3, 5, and that whose majority outlasts the failure."""
+    majority = 2 * tolerance.nodes_or_zones + 1 if tolerance else USUAL_N
+    larger = {LARGE_N, max(majority, USUAL_N)}.intersection(REPLICA_COUNTS)
+    return sorted(n for n in {table.n, min(USUAL_N, holders), *larger} if n <= holders)
+
+
+def cache_figures(live: LiveCluster) -> LiveCluster:
+    """Return the cluster such that further rankings reuse the model's figures."""
+    return live._replace(list_figures=live.list_figures or cache(partial(_model_quorums, live)))
+
+
 def rank_quorums(
     live: LiveCluster,
     counts: Sequence[int] | None,
     requirements: Requirements,
     traffic: TrafficSummary,
 ) -> Ranking:
-    """Rank N, R and W in a cluster with at most one region. Raises CannotMeasure.
-
-    Without `counts`, N is the table's or 3; also 5 for a strong table, or if nothing qualifies.
-    """
-    analysis, now = SurvivalAnalysis(live.report), live.table.config
-    holders = live.report.rings.ring.holders
+    """Rank N, R and W in a cluster with at most one region. Raises CannotMeasure."""
+    analysis = SurvivalAnalysis(live.report, accepts_loss=requirements.accepts_loss)
+    now, list_figures = live.table.config, cache_figures(live).list_figures
+    assert list_figures is not None, "they are cached"
 
     def check(choice: QuorumChoice, tolerance: FaultTolerance) -> list[str]:
-        return analysis.find_problems(_apply(now, choice), tolerance)
+        problems = analysis.find_problems(_apply(now, choice), tolerance)
+        return problems or [*find_measured_failure(choice, tolerance)]
 
     def choose_sloppy(choice: QuorumChoice) -> QuorumChoice:
         """Keep the table's setting with its own quorums, and its PR with any.
@@ -191,15 +204,13 @@ def rank_quorums(
 
     def count_fallbacks(choice: QuorumChoice) -> QuorumChoice:
         """The model fails a request that needs a dead owner, even if a fallback node would do."""
-        return choice if check(choice, FaultTolerance(0, "node")) else choice._replace(failed={})
-
-    @cache
-    def model_quorums(n: int) -> list[QuorumChoice]:
-        return _model_quorums(live, n)
+        if not live.is_measured or check(choice, FaultTolerance(0, "node")):
+            return choice
+        return choice._replace(failed={})
 
     @cache
     def model_losses(n: int, sloppy: bool, pr: int | None) -> Mapping[tuple[int, int], Scenarios]:
-        if not (requirements.stale and requirements.tolerance):
+        if not (requirements.stale and requirements.tolerance and live.is_measured):
             return {}
         tolerance, trials = requirements.tolerance, TRIALS // FAULT_TRIALS_DIVISOR
         domains = analysis.list_domains(tolerance.unit)
@@ -214,32 +225,28 @@ def rank_quorums(
         )
         # The model of a recovery assumes that reads find an owner that is not catching up.
         tolerance = requirements.tolerance
-        if losses and tolerance and not analysis.keeps_current_owners(config, tolerance):
+        is_exposed = requirements.limits_staleness_in_loss and not is_never_stale(config)
+        if is_exposed and tolerance and not analysis.keeps_current_owners(config, tolerance):
             lacks = (*lacks, UNBOUNDED)
         return Candidate(config, choice, (*lacks,), untried=losses.get((config.r, config.w), ()))
 
-    def rank(sizes: Sequence[int]) -> Ranking:
-        choices = [count_fallbacks(choose_sloppy(each)) for n in sizes for each in model_quorums(n)]
-        strict = make_strict(now) if live.exists and now.n in sizes else None
-        if strict and all(_apply(now, each) != strict for each in choices):
-            choices.append(count_fallbacks(modelled._replace(sloppy=False)))
-        rows = rank_choices(choices, others, traffic, check)
-        candidates = [describe(_apply(now, row.choice), row.choice, row.lacks) for row in rows]
-        present = describe(now, own, find_unmet(own, others, traffic, check))
-        return Ranking(rows, candidates, present).revise(
-            lambda each: each.judge_staleness(requirements.stale, traffic)
-        )
-
     others = requirements.waive_staleness()
-    (modelled,) = [each for each in model_quorums(now.n) if (each.r, each.w) == (now.r, now.w)]
+    sizes = counts or list_counts(now, live.report.rings.ring.holders, requirements.tolerance)
+    (modelled,) = [each for each in list_figures(now.n) if (each.r, each.w) == (now.r, now.w)]
     own = count_fallbacks(
         modelled if now.is_global else modelled._replace(sloppy=now.sloppy, pr=now.effective_pr)
     )
-    usual = sorted({now.n, min(USUAL_N, holders)})
-    ranking = rank(counts or usual)
-    if not counts and holders >= LARGE_N and (now.is_strong or ranking.candidates[0].lacks):
-        ranking = rank(sorted({*usual, LARGE_N}))
-    return ranking
+    possible = [each for n in sizes for each in _list_possible(list_figures(n), now)]
+    choices = [count_fallbacks(choose_sloppy(each)) for each in possible]
+    strict = make_strict(now) if live.exists and now.n in sizes else None
+    if strict and all(_apply(now, each) != strict for each in choices):
+        choices.append(count_fallbacks(modelled._replace(sloppy=False)))
+    rows = rank_choices(choices, others, traffic, check, max(now.n, USUAL_N))
+    candidates = [describe(_apply(now, row.choice), row.choice, row.lacks) for row in rows]
+    present = describe(now, own, find_unmet(own, others, traffic, check))
+    return Ranking(rows, candidates, present).revise(
+        lambda each: each.judge_staleness(requirements.stale, traffic)
+    )
 
 
 def rank_placements(
@@ -249,7 +256,8 @@ def rank_placements(
     traffic: TrafficSummary,
 ) -> Ranking:
     """Rank the placements and quorums in a cluster with regions. Raises CannotMeasure."""
-    analysis, now = SurvivalAnalysis(live.report), live.table.config
+    analysis = SurvivalAnalysis(live.report, accepts_loss=requirements.accepts_loss)
+    now = live.table.config
     model = build_model(live.report, live.pages, 1)
     assert isinstance(model, RegionalModel), "the cluster has regions"
     kind: Kind = "strong" if now.is_strong else now.quorum

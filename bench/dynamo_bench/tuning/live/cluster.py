@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice, takewhile
 from math import inf
@@ -17,6 +17,7 @@ from dynamo.toolkit.health.findings import ClusterReport
 from dynamo_bench.harness.arrivals import arrivals, open_loop
 from dynamo_bench.harness.cluster import CannotMeasure
 from dynamo_bench.harness.tables import TableTemplate, fetch_template
+from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.pbs.measured import Pages, fetch_delays, read_pages
 from dynamo_client import Database, Unavailable, UnknownTable
 
@@ -39,6 +40,19 @@ class LiveCluster(NamedTuple):
     round_trips_ms: Mapping[str, Sequence[float]]
     """From this client to each reachable node of its region."""
     region: str
+    is_planned: bool = False
+    """Whether its nodes or zones are hypothetical, so that no trial can run on them."""
+    list_figures: Callable[[int], list[QuorumChoice]] | None = None
+    """Returns the latency and staleness of each R and W for an N, in place of the nodes' delays."""
+
+    @property
+    def is_measured(self) -> bool:
+        """False if there is no cluster, and the figures come from a fit or a sweep."""
+        return bool(self.pages)
+
+    @property
+    def has_regions(self) -> bool:
+        return len(self.report.rings.ring.regions) > 1
 
     def count_samples(self) -> tuple[int, int]:
         """Return how many measurements the model's read and write latencies rest on.
@@ -63,12 +77,13 @@ async def observe(db: Database, name: str, *, strong: bool) -> LiveCluster:
     near = [node for node in pages if report.region_of(node) == region]
     round_trips_ms = await _probe(db, near)
     if table is None or (strong and not table.config.is_strong):
-        planned = _plan_table(report, name, region, strong=strong)
+        planned = plan_table(report, name, region, strong=strong)
         return LiveCluster(report, pages, planned, False, round_trips_ms, region)
     return LiveCluster(report, pages, table, True, round_trips_ms, region)
 
 
-def _plan_table(report: ClusterReport, name: str, region: str, *, strong: bool) -> TableTemplate:
+def plan_table(report: ClusterReport, name: str, region: str, *, strong: bool) -> TableTemplate:
+    """Return a new table with the default settings. Raises CannotMeasure."""
     ring = report.rings.ring
     n = min(3, ring.count_holders().get(region, ring.holders))
     id = TableId(1 + max((table.id for table in report.tables), default=0))

@@ -1,6 +1,7 @@
 """The present and the proposed settings side by side, and the command that applies the change."""
 
 from collections.abc import Sequence
+from itertools import chain
 from math import isfinite
 from typing import Any, NamedTuple
 
@@ -8,7 +9,6 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo.config import TableConfig, format_regions
-from dynamo.model.stale_reads import format_age
 from dynamo.toolkit.staleness.wars import round_figure
 from dynamo.util.quantities import format_percentage
 from dynamo_bench.tuning.live.candidates import Candidate
@@ -33,10 +33,10 @@ class Side(NamedTuple):
     title: str
     candidate: Candidate
     survives: Sequence[FaultTolerance]
-    load: str = ""
-    """After a trial: its requests per second, over all tables."""
     tails: Sequence[str] = ()
     """The operations whose p99.9 is shown."""
+    accepts_loss: bool = False
+    """Whether `survives` is only about availability."""
 
     def as_json(self) -> dict[str, Any]:
         config, choice, lacks, *_ = self.candidate
@@ -75,18 +75,15 @@ class Side(NamedTuple):
         estimate, age = self.candidate.staleness, self.candidate.age or "in the trace"
         figure = f"{estimate.describe_share()} {estimate.when}".strip()
         cells[f"stale {age}"] = f"{figure} ({estimate.source})"
-        if choice.probed:
-            stale, probes = choice.probed
-            label = f"stale probes, {format_age(choice.probe_age_ms)}"
-            cells[label] = f"{stale:,} of {probes:,}" if probes else "not probed"
+        if choice.failed.get("none"):
             cells["failed"] = format_percentage(choice.failed["none"], 1)
-            cells["trial's requests/s"] = self.load
         survived = [
             each.describe()
             + " (except recent writes)" * (each.unit == "region" and not config.is_global)
             for each in self.survives
         ]
-        return cells | {"survives": ", ".join(survived) or "nothing", "unmet": "; ".join(lacks)}
+        label = "available without" if self.accepts_loss else "survives"
+        return cells | {label: ", ".join(survived) or "nothing", "unmet": "; ".join(lacks)}
 
 
 def describe_staleness(candidate: Candidate) -> dict[str, Any]:
@@ -134,7 +131,7 @@ def format_definition(table: TableConfig) -> str:
 
 
 def build_table(sides: Sequence[Side]) -> Table:
-    table = Table("", *(side.title for side in sides))
+    table = Table("", *(side.title for side in sides), box=None, pad_edge=False)
     for row in list_rows(sides):
         table.add_row(*map(Text, row))
     return table
@@ -142,7 +139,7 @@ def build_table(sides: Sequence[Side]) -> Table:
 
 def list_rows(sides: Sequence[Side]) -> list[list[str]]:
     columns = [side.describe() for side in sides]
-    labels = max(columns, key=len, default={})
+    labels = dict.fromkeys(chain(max(columns, key=len, default={}), *columns))
     rows = [[label, *(each.get(label, "") for each in columns)] for label in labels]
     return [row for row in rows if any(row[1:])]
 

@@ -10,10 +10,11 @@ from dynamo.model.stale_reads import (
     is_never_stale,
 )
 from dynamo.operations.load.summary import Staleness
-from dynamo_bench.tuning.live.candidates import USUAL_N, Candidate
+from dynamo_bench.tuning.choices import USUAL_N
+from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.requirements import NEVER_STALE, UNBOUNDED, Requirements, StalenessLimit
 
-UNCONFIRMED = "gives up R + W > N, unconfirmed"
+UNCONFIRMED = "R + W <= N, unconfirmed"
 STALER = "can miss more writes than the present settings, unconfirmed"
 
 
@@ -45,7 +46,7 @@ def find_risk(table: TableConfig, present: Candidate) -> str | None:
     """
     now = present.config
     becomes_local = now.is_global and not table.is_global and len(table.regions) > 1
-    if becomes_local or (has_overlap(now) and not has_overlap(table)):
+    if becomes_local or (table != now and not has_overlap(table)):
         return UNCONFIRMED
     is_staler = _rate_exposure(table) > _rate_exposure(now)
     return STALER if is_staler and not present.lacks else None
@@ -108,8 +109,9 @@ def list_conditions(table: TableConfig, requirements: Requirements) -> Iterator[
             "partition then reads old values for as long as the partition lasts."
         )
     if requirements.tolerance:
+        goal = "stays available after" if requirements.accepts_loss else "survives"
         yield (
-            f"The table survives the loss of {requirements.tolerance.describe()}, "
+            f"The table {goal} the loss of {requirements.tolerance.describe()}, "
             "if the others have caught up from any earlier failure."
         )
 

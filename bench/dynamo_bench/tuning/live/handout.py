@@ -1,6 +1,6 @@
-"""The HTML report of `tune` for a running cluster."""
+"""The HTML report of `tune`."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from math import isfinite
 
@@ -10,7 +10,10 @@ from dynamo_bench.tuning.advice import RANKING_ORDER, is_too_close
 from dynamo_bench.tuning.live.candidates import Candidate, Ranking
 from dynamo_bench.tuning.live.comparison import Side, format_settings, list_rows
 from dynamo_bench.tuning.live.evidence import has_overlap
+from dynamo_bench.tuning.live.recommendation import Recommendation
+from dynamo_bench.tuning.live.rehearsing import COUNTS, RehearsalReport
 from dynamo_bench.tuning.pbs.report import format_figure
+from dynamo_bench.tuning.rehearsal.chart import Lane, plot_outage
 from dynamo_bench.tuning.reports.page import (
     render_figure,
     render_heading,
@@ -25,29 +28,68 @@ CANDIDATES_SHOWN = 12
 PLOTTED_MAX = 4
 
 
-def render_handout(table: str, parts: Iterable[str]) -> str:
-    return render_page(f"Settings for {table}", parts)
+def render_handout(advice: Recommendation, table: str) -> str:
+    """Return the page: the verdict and a chart first, and then what they rest on."""
+    notes = [*advice.notes, *advice.offer, *advice.details]
+    other = advice.present if advice.command else advice.alternative
+    parts = [render_paragraph(f"Settings for {table}", muted=True)]
+    if advice.next_step:
+        parts += map(render_paragraph, advice.next_step.describe(quote="`"))
+    else:
+        keep = "No other settings that qualify are measurably faster."
+        parts.append(render_paragraph(f"`{advice.command}`" if advice.command else keep))
+    charts = [*render_charts(advice.sides, advice.ranking)]
+    if advice.rehearsal:
+        parts += _render_rehearsal(advice.rehearsal, advice.sides)
+    else:
+        parts += charts
+        charts = []
+    if advice.proposed and other:
+        parts += render_changes(advice.proposed, other)
+    if advice.sides:
+        headers = ["", *(side.title for side in advice.sides)]
+        rows = list_rows(advice.sides)
+        parts.append(render_table(headers, rows, text_columns=range(len(headers))))
+    parts += (render_paragraph(note, muted=True) for note in notes)
+    parts += render_context(advice.setting, advice.conditions)
+    parts += [*render_candidates(advice.sides, advice.ranking, advice.tails), *charts]
+    return render_page(advice.headline, parts)
 
 
-def render_verdict(
-    headline: str, proposed: Side | None, other: Side | None, command: str | None
-) -> Iterator[str]:
-    """Yield the recommendation, with its gains and its costs against `other`."""
-    yield render_heading(headline)
-    if proposed is None:
-        yield render_paragraph("The list of candidates shows what each lacks.")
-        return
-    keep = "No other settings that qualify are measurably faster."
-    yield render_paragraph(f"`{command}`" if command else keep)
-    if other:
-        settings = format_settings(other.candidate.config)
-        yield render_paragraph(f"Compared with the {other.title} settings, {settings}:")
-        changes = [*_list_differences(proposed, other)]
-        lines = [
-            (lead, "; ".join(text for is_gain, text in changes if is_gain == wanted))
-            for lead, wanted in (("Gains:", True), ("Costs:", False))
+def render_changes(proposed: Side, other: Side) -> Iterator[str]:
+    """Yield the proposal's gains and costs."""
+    yield render_heading(f"Compared with the {other.title} settings")
+    changes = [*_list_differences(proposed, other)]
+    lines = [
+        (lead, "; ".join(text for is_gain, text in changes if is_gain == wanted))
+        for lead, wanted in (("Gains:", True), ("Costs:", False))
+    ]
+    yield render_list((lead, f"{text or 'nothing measurable'}.") for lead, text in lines)
+
+
+def _render_rehearsal(report: RehearsalReport, sides: Sequence[Side]) -> Iterator[str]:
+    titles = {side.candidate.config: f" ({side.title})" for side in sides}
+    rehearsal, verdicts = report.rehearsal, report.verdicts
+    for at, outage in enumerate(rehearsal.outages):
+        lanes = [
+            Lane(
+                format_settings(each.table) + titles.get(each.table, ""),
+                each.describe(),
+                bool(each.observed),
+                each.outcome.observations[at],
+            )
+            for each in verdicts
         ]
-        yield render_list((lead, f"{text or 'nothing measurable'}.") for lead, text in lines)
+        caption = (
+            "Requests to a local copy of the cluster, by when they began. No real node stopped."
+        )
+        chart = partial(plot_outage, lanes, outage.name, rehearsal.phase_s)
+        yield render_figure(f"outage{at}", f"Without {outage.name}", caption, chart)
+    headers, *rows = report.list_rows(has_latencies=True)
+    caption = (
+        f"Each pair is {COUNTS}. The latencies are the copy's in the outage, not the cluster's."
+    )
+    yield render_table(headers, rows, caption, text_columns=(0, 1, 2))
 
 
 def render_context(setting: Sequence[tuple[str, str]], conditions: Sequence[str]) -> Iterator[str]:
@@ -58,22 +100,21 @@ def render_context(setting: Sequence[tuple[str, str]], conditions: Sequence[str]
         yield from map(render_paragraph, conditions)
 
 
-def render_evidence(
-    sides: Sequence[Side], ranking: Ranking, notes: Sequence[str], tails: Sequence[str] = ()
-) -> Iterator[str]:
-    """`tails` has the operations whose p99.9 is shown too."""
-    yield render_heading("Evidence")
-    if sides:
-        headers = ["", *(side.title for side in sides)]
-        yield render_table(headers, list_rows(sides), text_columns=range(len(headers)))
-    yield from (render_paragraph(note, muted=True) for note in notes)
-    yield render_heading("Candidates")
+def _list_shown(sides: Sequence[Side], ranking: Ranking) -> list[tuple[str, str, Candidate]]:
+    """Return the leading candidates, each after its rank and its title, if it has them."""
     titles = {side.candidate.config: side.title for side in sides}
-    shown = [
+    return [
         ("" if each.lacks else f"#{rank}", titles.get(each.config, ""), each)
         for rank, each in enumerate(ranking.candidates, 1)
         if rank <= CANDIDATES_SHOWN or each.config in titles
     ]
+
+
+def render_candidates(
+    sides: Sequence[Side], ranking: Ranking, tails: Sequence[str] = ()
+) -> Iterator[str]:
+    """`tails` has the operations whose p99.9 is shown too."""
+    yield render_heading("Candidates")
     rows = [
         [
             f"{rank} {title}".strip(),
@@ -85,7 +126,7 @@ def render_evidence(
             each.describe_staleness(),
             "; ".join(each.lacks),
         ]
-        for rank, title, each in shown
+        for rank, title, each in _list_shown(sides, ranking)
     ]
     figures = ["read p99 ms", "write p99 ms", *(f"{name} p99.9 ms" for name in tails)]
     headers = ["", "settings", *figures, "from", "staleness", "unmet"]
@@ -94,10 +135,13 @@ def render_evidence(
     order = "The best for all users comes first." if is_regional else RANKING_ORDER
     caption = f"The figures are for this client. {order}"
     yield render_table(headers, rows, caption, text_columns=text_columns)
+
+
+def render_charts(sides: Sequence[Side], ranking: Ranking) -> Iterator[str]:
     is_tried = any(each.choice.probed for each in ranking.candidates)
     plotted = [
         (_name_point(rank or title, each.config), each)
-        for at, (rank, title, each) in enumerate(shown)
+        for at, (rank, title, each) in enumerate(_list_shown(sides, ranking))
         if (each.choice.probed if is_tried else title or at < PLOTTED_MAX)
     ]
     for name, share in ("Read", 1.0), ("Write", 0.0):
@@ -128,8 +172,7 @@ def _render_chart(
             plot_marks, [*marks], [*marks.values()], "99th percentile, ms", x_label=x_label
         )
         caption = (
-            f"The leading candidates of the table above, with {source} latency. "
-            "Lower and further left is better."
+            f"The leading candidates, with {source} latency. Lower and further left is better."
         )
         yield render_figure(name, f"{name} latency against staleness", caption, chart)
 

@@ -22,12 +22,18 @@ COMBINATIONS_MAX = 20_000
 class SurvivalAnalysis:
     """Like `doctor`, it counts each loss on top of the nodes that are down or sick now."""
 
-    def __init__(self, cluster: ClusterReport) -> None:
+    def __init__(self, cluster: ClusterReport, *, accepts_loss: bool = False) -> None:
+        """With `accepts_loss`, only an item that loses all its replicas counts as lost."""
+        self._accepts_loss = accepts_loss
         self._cluster, self._domains = cluster.of_workers, list_domains(cluster)
         self.impaired = self._cluster.list_impaired()
 
     def find_problems(self, table: TableConfig, tolerance: FaultTolerance) -> list[str]:
-        """Name a loss that takes acknowledged writes, and one that stops the table, if any does.
+        """Name a loss that takes acknowledged writes, and one that stops the table, if any does."""
+        return [*self.classify_problems(table, tolerance).values()]
+
+    def classify_problems(self, table: TableConfig, tolerance: FaultTolerance) -> dict[str, str]:
+        """Return the problems by their kind, `loses` or `stops`.
 
         Partial reads count as served, unless they find no owner at all. A local table replicates
         to other regions later; `--rpo` bounds what a lost region takes.
@@ -35,12 +41,12 @@ class SurvivalAnalysis:
         count, unit = tolerance
         domains = [each for each in self._domains if each.kind == unit]
         if count and not domains:
-            return [f"the cluster has no {unit}s"]
+            return {"stops": f"the cluster has no {unit}s"}
         if comb(len(domains), count) > COMBINATIONS_MAX:
-            return [f"too many sets of {count} {unit}s to check"]
+            return {"stops": f"too many sets of {count} {unit}s to check"}
         model = LossModel(self._cluster._replace(tables=[*self._list_tables(table)]))
         workers = group_by_node(self._cluster.rings.members)
-        lags = unit == "region" and not table.is_global
+        lags = self._accepts_loss or (unit == "region" and not table.is_global)
         problems: dict[str, str] = {}
         for chosen in combinations(domains, min(count, len(domains))):
             nodes = {node for each in chosen for node in each.nodes}
@@ -56,7 +62,7 @@ class SurvivalAnalysis:
                 problems.setdefault("stops", f"items read as missing without {what}")
             if len(problems) == 2:
                 break
-        return list(problems.values())
+        return problems
 
     def keeps_current_owners(self, table: TableConfig, tolerance: FaultTolerance) -> bool:
         """Return whether each item still has an owner that is not catching up after any loss.
@@ -64,7 +70,7 @@ class SurvivalAnalysis:
         With fallback nodes, none is current after half of them were lost
         (design/requests.md#catching-up).
         """
-        (count, unit), rings, table = tolerance, self._cluster.rings, self._place(table)
+        (count, unit), rings, table = tolerance, self._cluster.rings, self.place(table)
         if not rings.has_fallbacks(table):
             return True
         domains = self.list_domains(unit).values()
@@ -93,21 +99,24 @@ class SurvivalAnalysis:
 
     def _list_tables(self, table: TableConfig) -> Iterator[TableConfig]:
         """Yield the table and those that it depends on, as they would be after the change."""
-        yield self._place(table)
+        yield self.place(table)
         for user in list_user_tables(self._cluster):
             if user.items.name != table.name:
                 continue
             moves = table.regions != user.items.regions
             for each in user.dependencies.values():
-                if moves or (table.n != user.items.n and each.name not in SHARED):
+                # The nodes raise the N of the shared tables to that of each table, and keep it.
+                is_resized = table.n > each.n if each.name in SHARED else table.n != user.items.n
+                if moves or is_resized:
                     quorum = table.n // 2 + 1
                     settings = {"n": table.n, "r": quorum, "w": quorum, "regions": table.regions}
                     scope = {"quorum": "global"} if table.regions else {}
-                    yield self._place(TableConfig(**{**get_settings(each), **settings, **scope}))
+                    yield self.place(TableConfig(**{**get_settings(each), **settings, **scope}))
                 else:
                     yield each
 
-    def _place(self, table: TableConfig) -> TableConfig:
+    def place(self, table: TableConfig) -> TableConfig:
+        """Return the table with its owners in the cluster's regions."""
         slots = dict(self._cluster.rings.ring.slots)
         if not slots:
             return table

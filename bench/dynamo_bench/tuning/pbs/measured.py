@@ -79,7 +79,7 @@ def read_pages(cluster: ClusterReport) -> Pages:
         for peer, buckets in node.diagnostics.delays.items():
             page = pages.setdefault(node_of(name), {})
             counts = {inf if ms is None else ms / 1000: count for ms, count in buckets}
-            page[node_of(peer)] = _add([page.get(node_of(peer), {}), counts])
+            page[node_of(peer)] = add_histograms([page.get(node_of(peer), {}), counts])
     if not pages:
         reasons = "; ".join(f"{name}: {node.reason}" for name, node in cluster.nodes.items())
         raise CannotMeasure(f"no node reported its delays ({reasons})")
@@ -125,7 +125,7 @@ def pool_sparse(pages: Pages, zones: Mapping[str, object]) -> Pages:
     for node, page in pages.items():
         for peer in page.keys() - {node}:
             alike[classify(node, peer)].append(page[peer])
-    pooled = {kind: _add(each) for kind, each in alike.items()}
+    pooled = {kind: add_histograms(each) for kind, each in alike.items()}
     for zone in set(zones.values()):
         outward = [pooled.get((zone, other), {}) for other in set(zones.values()) - {zone}]
         if not _is_enough(pooled.get((zone, zone), {})) and any(map(_is_enough, outward)):
@@ -161,7 +161,7 @@ def subtract_histograms(before: Histograms, after: Histograms) -> Histograms:
     }
 
 
-def _add(parts: Iterable[Mapping[float, float]]) -> dict[float, float]:
+def add_histograms(parts: Iterable[Mapping[float, float]]) -> dict[float, float]:
     """Nodes of different releases may have different bounds."""
     parts = list(parts)
     return {

@@ -110,6 +110,13 @@ def list_losses(tolerance: FaultTolerance | None) -> list[FaultTolerance]:
     return [tolerance, FaultTolerance(1, "node")] if tolerance.unit == "region" else [tolerance]
 
 
+def count_regions_needed(requirements: Requirements, *, is_strong: bool) -> int:
+    """Return the fewest regions that can survive the failure. A global table needs a majority."""
+    count, unit = requirements.tolerance or (0, "region")
+    is_global = is_strong or requirements.rpo_ms == 0 or requirements.stale is not None
+    return (1 + is_global) * count * (unit == "region") + 1
+
+
 def _find_unmet(
     design: TableDesign,
     outlooks: Sequence[RegionOutlook],
@@ -140,4 +147,4 @@ def _find_unmet(
                 if not design.survives(lost):
                     yield f"stops without {' and '.join(lost)}"
         else:
-            yield from check_assumed_zones(choice, loss)
+            yield from check_assumed_zones(choice, loss, accepts_loss=requirements.accepts_loss)

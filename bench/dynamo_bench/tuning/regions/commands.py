@@ -25,7 +25,7 @@ from dynamo.toolkit.staleness.regions import (
 from dynamo_bench.harness import output
 from dynamo_bench.tuning.choices import AGES_MS
 from dynamo_bench.tuning.entries import read_entry
-from dynamo_bench.tuning.regions.advice import rank_designs
+from dynamo_bench.tuning.regions.advice import RegionalAdvice, count_regions_needed, rank_designs
 from dynamo_bench.tuning.regions.options import parse_users
 from dynamo_bench.tuning.regions.report import (
     design_as_json,
@@ -35,6 +35,9 @@ from dynamo_bench.tuning.regions.report import (
 )
 from dynamo_bench.tuning.requirements import Requirements
 from dynamo_bench.tuning.traffic import TrafficSummary
+
+SHOWN = 3
+"""Rows of the ranking, unless all are asked for."""
 
 
 def recommend_design(
@@ -46,8 +49,9 @@ def recommend_design(
     *,
     strong: bool,
     as_json: bool,
+    shows_all: bool,
 ) -> bool:
-    """Print the ranking, and return whether any design qualifies."""
+    """Print the best design, and return whether any design qualifies."""
     shares = parse_users(users, model.lists)
     ranking = rank_designs(model, shares, requirements, traffic, strong=strong)
     if not ranking:
@@ -57,11 +61,14 @@ def recommend_design(
     design = first.design
     if best and design.kind == "local" and design.r + design.w <= design.regions[0][1]:
         typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
+    step = None if best else _describe_next_step(first, requirements, len(shares))
     if as_json:
         choices = [
             {**design_as_json(each.design, each.outlooks), "lacks": each.lacks} for each in ranking
         ]
-        output.print_json({"choices": choices, "cluster_yml": best})
+        output.print_json(
+            {"choices": choices, "cluster_yml": best, "next_step": step and {"changes": [step]}}
+        )
         return best is not None
     out = output.create_console()
     design = first.design
@@ -70,11 +77,24 @@ def recommend_design(
         f"with r={design.r} w={design.w}"
     )
     out.print(verdict if best else "No placement meets all requirements.", markup=False)
-    out.print(ranking_table(ranking))
+    out.print(ranking_table(ranking if shows_all else ranking[:SHOWN]))
     if best:
         out.print(outlooks_table([(design, first.outlooks)], [*requirements.tail_limits_ms]))
         out.print(best, markup=False, soft_wrap=True)
+    else:
+        out.print(step, markup=False, soft_wrap=True)
     return best is not None
+
+
+def _describe_next_step(closest: RegionalAdvice, requirements: Requirements, regions: int) -> str:
+    design = closest.design
+    needed = count_regions_needed(requirements, is_strong=design.kind == "strong")
+    change = f"Add a region to have {needed}, or accept" if regions < needed else "Accept"
+    return (
+        f"{change} what the best placement for now lacks. That is a {design.kind} table in "
+        f"{format_regions(design.regions)} with r={design.r} w={design.w}: "
+        f"{'; '.join(closest.lacks)}."
+    )
 
 
 def list_quorums(

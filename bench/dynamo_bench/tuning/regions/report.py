@@ -18,9 +18,6 @@ from dynamo_bench.tuning.entries import format_entry
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.regions.advice import RegionalAdvice
 
-SHOWN = 10
-"""Rows of the ranking; the JSON has all."""
-
 
 def design_as_json(design: TableDesign, outlooks: Sequence[RegionOutlook]) -> dict[str, Any]:
     return {
@@ -68,7 +65,7 @@ def ranking_table(ranking: Sequence[RegionalAdvice]) -> Table:
         "unmet",
         caption="The figures of placements and regions are modelled. The first region is home.",
     )
-    for rank, (design, outlooks, p99_ms, lacks, sloppy) in enumerate(ranking[:SHOWN], 1):
+    for rank, (design, outlooks, p99_ms, lacks, sloppy) in enumerate(ranking, 1):
         rpo_ms = max(each.rpo_ms for each in outlooks)
         table.add_row(
             "" if lacks else str(rank),
