@@ -10,7 +10,7 @@ from dynamo.config import TableConfig
 from dynamo.ring.joint import Rings
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.live.demand import Demand
-from dynamo_bench.tuning.live.recommendation import Question
+from dynamo_bench.tuning.live.question import Question
 from dynamo_bench.tuning.live.sizing import TrialPlan
 from dynamo_bench.tuning.requirements import Requirements, parse_staleness, parse_tolerance
 from dynamo_bench.tuning.traffic import TrafficSummary

@@ -19,7 +19,8 @@ from dynamo.testing.cluster.network import Route
 from dynamo.testing.runner.scenario import build_cluster_config
 from dynamo.toolkit.health.reports import Diagnostics, HostFacts
 from dynamo_bench.tuning.live import candidates, cluster, trial
-from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend
+from dynamo_bench.tuning.live.question import Question
+from dynamo_bench.tuning.live.recommendation import Recommendation, recommend
 from dynamo_bench.tuning.requirements import Requirements
 from dynamo_client import Database, DynamoError, connect
 from simulator import simulated_loop

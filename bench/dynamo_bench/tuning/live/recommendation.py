@@ -143,13 +143,22 @@ class _Tests(NamedTuple):
 async def recommend(db: Database, question: Question) -> Recommendation:
     """Advise on a running cluster. Raises BadParameter, CannotMeasure or DynamoError."""
     live, ranking = await _observe_and_rank(db, question)
-    return _conclude(live, ranking, question, await _test(db, live, ranking, question))
+    tests = await _rehearse(live, ranking, question)
+    if tests.tried and question.trial and not live.is_planned:
+        contenders, tried = [*tests.tried.values()], {}
+        plan = question.trial._replace(tails=[*question.requirements.tail_limits_ms])
+        choices, size = await run_trial(db, contenders, plan, question.requirements.stale)
+        for each, choice in zip(contenders, choices, strict=True):
+            measured = selection.apply_trial(each, choice, question)
+            tried[each.config] = selection.judge(measured, live, question)
+        tests = tests._replace(tried=tried, size=size)
+    return _conclude(live, ranking, question, tests)
 
 
 async def recommend_planned(live: LiveCluster, question: Question) -> Recommendation:
     """Advise without a cluster. Raises BadParameter, CannotMeasure or DynamoError."""
     ranking = selection.rank(live, question)
-    advice = _conclude(live, ranking, question, await _test(None, live, ranking, question))
+    advice = _conclude(live, ranking, question, await _rehearse(live, ranking, question))
     if advice.proposed is None:
         return advice
     choice = advice.proposed.candidate.choice
@@ -159,37 +168,23 @@ async def recommend_planned(live: LiveCluster, question: Question) -> Recommenda
     return advice._replace(entry=format_table_config(choice, question.table, entry))
 
 
-async def _test(
-    db: Database | None, live: LiveCluster, ranking: Ranking, question: Question
-) -> _Tests:
-    """Rehearse the failure with the best candidates, and try those that pass on the cluster."""
+async def _rehearse(live: LiveCluster, ranking: Ranking, question: Question) -> _Tests:
+    """Choose the candidates of a trial, and reject those that fail a rehearsal, if there is one."""
     if question.trial is None and question.rehearsal_s is None:
         return _Tests()
     if live.is_planned:
         ranking = selection.reject_unconfirmed(live, ranking, question)
     contenders = selection.list_contenders(live, ranking, question)
-    if all(each.lacks for each in contenders) and (
-        closest := find_closest(live, ranking, question)
-    ):
-        contenders = [*{each.config: each for each in (closest, *contenders)}.values()]
-    tests = _Tests()
-    if contenders and question.rehearsal_s is not None:
-        try:
-            report = await rehearse_candidates(live, contenders, question)
-        except CannotRehearse as reason:
-            tests = _Tests(warning=f"The failure was not rehearsed, because {reason}.")
-        else:
-            tests = _Tests(rehearsal=report)
-            contenders = [*map(report.reject_failed, contenders)]
+    if all(each.lacks for each in contenders):
+        contenders = [*filter(None, [find_closest(live, ranking, question)]), *contenders]
     tried = {each.config: each for each in contenders}
-    if contenders and db and question.trial and not live.is_planned:
-        plan = question.trial._replace(tails=[*question.requirements.tail_limits_ms])
-        choices, size = await run_trial(db, contenders, plan, question.requirements.stale)
-        for each, choice in zip(contenders, choices, strict=True):
-            measured = selection.apply_trial(each, choice, question)
-            tried[each.config] = selection.judge(measured, live, question)
-        tests = tests._replace(size=size)
-    return tests._replace(tried=tried)
+    if not tried or question.rehearsal_s is None:
+        return _Tests(tried)
+    try:
+        report = await rehearse_candidates(live, [*tried.values()], question)
+    except CannotRehearse as reason:
+        return _Tests(tried, warning=f"The failure was not rehearsed, because {reason}.")
+    return _Tests({at: report.reject_failed(each) for at, each in tried.items()}, rehearsal=report)
 
 
 def _conclude(

@@ -19,18 +19,17 @@ from dynamo_bench.tuning.pbs.measured import pool_sparse
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.rehearsal.local_copy import COPY_NODES_MAX, Blueprint
 from dynamo_bench.tuning.rehearsal.outages import list_outages
-from dynamo_bench.tuning.rehearsal.results import Outcome, Phase, Rehearsal
+from dynamo_bench.tuning.rehearsal.results import JUDGED, Outcome, Rehearsal
 from dynamo_bench.tuning.rehearsal.run import PHASE_S, Script, rehearse
 from dynamo_bench.tuning.requirements import UNITS, FaultTolerance
 
 FAILED = "rehearsal: "
 """Precedes what a candidate lacks because of the rehearsal."""
-COUNTS = "in the outage/after the return"
+COUNTS = "/".join(JUDGED.values())
 PHASE_SHARE, PHASE_S_MIN = 1 / 12, 1.0
 """A phase's part of a short trial's length."""
 SHAPED_MS_MIN = 1.0
 """The copy's own loopback and timers take about as long as any shorter delay."""
-_COUNTED: tuple[Phase, ...] = ("outage", "return")
 _KINDS = {"loses": "loses writes", "stops": "stops", "stale": "too stale"}
 
 
@@ -83,11 +82,11 @@ class RehearsalReport(NamedTuple):
         rows = [headers + ["copy's read p99 ms", "copy's write p99 ms"] * has_latencies]
         for table, predicted, observed, outcome in self.verdicts:
             counts = [
-                [outcome.count(at, "failed_reads") for at in _COUNTED],
-                [outcome.count(at, "failed_writes") for at in _COUNTED],
-                [*map(outcome.count_lost, _COUNTED)],
-                [*map(outcome.count_stale, _COUNTED)],
-                [outcome.count(at, "partial_reads") for at in _COUNTED],
+                [outcome.count(at, "failed_reads") for at in JUDGED],
+                [outcome.count(at, "failed_writes") for at in JUDGED],
+                [*map(outcome.count_lost, JUDGED)],
+                [*map(outcome.count_stale, JUDGED)],
+                [outcome.count(at, "partial_reads") for at in JUDGED],
             ]
             row = [format_settings(table), _name_kinds(predicted), _name_kinds(observed)]
             row += ["/".join(map(str, pair)) for pair in counts]

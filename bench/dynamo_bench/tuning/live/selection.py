@@ -96,6 +96,7 @@ def list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> 
     if question.requirements.stale == NEVER_STALE and live.exists:
         qualified.sort(key=lambda each: each.config != make_strict(own.config))
     others = list_others(qualified, own) if live.exists and not own.lacks else qualified
+    others = _put_each_n_first(others)
     if live.is_planned:  # no probe will run, and the ranking has rejected what needs one
         others = [each for each in others if not each.lacks]
         return [*others[:TRIED_MAX], own] if live.exists else [*others[:TRIED_MAX]]
@@ -107,6 +108,12 @@ def list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> 
     if safe and not any(each is safe[0] for each in best):
         best = [*best[: TRIED_MAX - 1], safe[0]]
     return [*best, own] if live.exists else best
+
+
+def _put_each_n_first(candidates: Sequence[Candidate]) -> list[Candidate]:
+    """The leaders often differ only in R, so the best of each N gets a place in the trial."""
+    leaders = {each.config.n: each.config for each in reversed(candidates) if not each.lacks}
+    return sorted(candidates, key=lambda each: each.config != leaders.get(each.config.n))
 
 
 def _list_doubtful(ranking: Ranking, question: Question) -> list[Candidate]:

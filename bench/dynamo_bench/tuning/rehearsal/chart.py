@@ -1,11 +1,12 @@
 """Draws each candidate's requests before, during and after an outage."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
 from dynamo_bench.tuning.rehearsal.results import PHASES, Observation, Request
@@ -33,7 +34,8 @@ def plot_outage(lanes: Sequence[Lane], outage: str, phase_s: float, palette: Pal
     labels = [f"{name}, {phase_s:.0f} s" for name in names]
     axes[-1, 0].set_xticks([(at + 0.5) * BARS for at in range(len(PHASES))], labels)
     handles = [Patch(color=colour, label=kind) for kind, colour in zip(KINDS, colours, strict=True)]
-    figure.legend(handles=handles, loc="outside lower center", ncols=len(KINDS))
+    loss = Line2D([], [], label="lost writes", **_mark_loss(palette))
+    figure.legend(handles=[*handles, loss], loc="outside lower center", ncols=len(KINDS) + 1)
     return figure
 
 
@@ -52,12 +54,19 @@ def _plot_lane(
         axes.bar(drawn + 0.5, share[drawn], 0.86, bottom[drawn], color=colour)
     for edge in BARS, 2 * BARS:
         axes.axvline(edge, color=palette.ink, linewidth=1.2)
+    if lane.observation.lost_newest + lane.observation.lost_older:
+        axes.plot(BARS, 0.5, **_mark_loss(palette))
     axes.set(xlim=(0, BARS * len(PHASES)), ylim=(0, 1), xticks=[])
     axes.set_yticks([0, 1], ["0", "100%"])
     axes.tick_params(axis="x", length=0)
     axes.set_title(lane.title, fontsize="medium")
     colour = palette.bad if lane.has_failed else palette.series_3
     axes.set_title(lane.verdict, loc="right", color=colour, fontsize="medium", fontweight="bold")
+
+
+def _mark_loss(palette: Palette) -> dict[str, Any]:
+    colours = {"color": palette.bad, "markeredgecolor": palette.surface}
+    return {"marker": "X", "markersize": 14, "linestyle": "", **colours}
 
 
 def _classify(request: Request) -> str:

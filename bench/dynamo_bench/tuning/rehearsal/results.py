@@ -1,6 +1,6 @@
 """What a rehearsal observed, and the verdict that follows from it."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
@@ -14,6 +14,7 @@ from dynamo_bench.tuning.requirements import NEVER_STALE, Requirements, Stalenes
 
 Phase = Literal["before", "outage", "return"]
 PHASES: tuple[Phase, ...] = ("before", "outage", "return")
+JUDGED: Mapping[Phase, str] = {"outage": "in the outage", "return": "after the return"}
 
 
 class Request(NamedTuple):
@@ -128,8 +129,8 @@ class Outcome(NamedTuple):
             newest = 0 if requirements.accepts_loss_in(self.table) else each.lost_newest
             if lost := newest + each.lost_older + each.lost_after_return:
                 yield "loses", f"lost {lost} write{'s' * (lost > 1)}"
-            for phase, when in ("outage", "in the outage"), ("return", "after the return"):
-                log = each.phases[phase]  # type: ignore[index]
+            for phase, when in JUDGED.items():
+                log = each.phases[phase]
                 if log.keeps_failing:
                     yield "stops", f"{' and '.join(sorted(log.keeps_failing))} failed {when}"
                 elif log.missing:

@@ -166,12 +166,14 @@ class _Stage:
         show(f"killing {outage.name} of the copy", 0.3)
         last = await self._kill(victims, survivors, found)
         await self._run_phase("outage", found)
+        show("", 0.6)
         names = {int(each.table.id): each.table.name for each in self._subjects}
         census = await take_census(copy, outage.nodes, names)
         for subject, observation in found.items():
             census.count_losses(subject, last[subject], observation)
         show(f"restarting {outage.name} of the copy", 0.7)
         await asyncio.gather(*(copy.nodes[name].start() for name in victims))
+        show("", 0.8)
         await self._run_phase("return", found)
         for subject, observation in found.items():
             if not observation.phases["return"].keeps_failing:
@@ -184,7 +186,7 @@ class _Stage:
         """Kill the victims amid writes that others have yet to receive. Return those keys."""
         copy = self._copy
         if not victims:  # they are down already
-            return {each: self._name_keys()[each] for each in found}
+            return self._name_keys()
         trips_ms = copy.blueprint.round_trips_ms
         nearest = sorted(survivors, key=lambda node: trips_ms.get(node, 0.0))
         lagging = nearest[: (len(nearest) + 1) // 2]

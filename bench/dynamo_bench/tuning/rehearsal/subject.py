@@ -65,7 +65,7 @@ class Subject:
         return [*found.values()]
 
     def list_acknowledged(self, keys: Sequence[bytes] | None = None) -> list[bytes]:
-        return [key for key in keys or [*self._acknowledged] if self._acknowledged[key]]
+        return [key for key in keys or self._acknowledged if self._acknowledged.get(key)]
 
     def begin_phase(self, log: PhaseLog) -> None:
         self._log = log

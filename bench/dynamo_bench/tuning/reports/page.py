@@ -6,7 +6,7 @@ from html import escape
 
 from dynamo_bench.tuning.reports.drawing import DARK, LIGHT, Chart, render_svg
 
-UNWRAPPED_MAX = 26
+UNWRAPPED_MAX = 30
 """A table cell with more characters may wrap."""
 _STYLE = """
 :root { color-scheme: light dark; LIGHT }

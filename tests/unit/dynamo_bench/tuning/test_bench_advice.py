@@ -197,14 +197,14 @@ def test_tune_accepts_a_sweep_or_a_fit(tmp_path: Path, capsys: pytest.CaptureFix
         RESULT._replace(setup=setup, kinds={"read": kind}).save(tmp_path / f"{r}.json")
     assert run_bench("tune", str(tmp_path), "--read-p99", "10ms", "--json") == 0
     document = json.loads(capsys.readouterr().out)
-    assert [choice["r"] for choice in document["choices"]] == [1, 2]
+    assert [choice["r"] for choice in document["choices"]] == [2, 1], "R + W <= N needs --stale"
     assert "w: 2" in document["cluster_yml"]
     assert run_bench("tune", str(tmp_path), "--read-p99", "1ms") == 1
-    assert "no: read p99 5" in capsys.readouterr().out
+    assert "loosen the limit to --read-p99 5.6ms" in capsys.readouterr().out
     assert run_bench("tune", str(tmp_path), "--read-p999", "1ms", "--json") == 1
     printed = capsys.readouterr()
     assert json.loads(printed.out)["too_few_samples"] == {"read": 100}
-    assert "too few samples" in printed.err
+    assert "too few samples" in " ".join(json.loads(printed.out)["notes"])
     assert run_bench("tune", str(tmp_path), "--delays", "none") == 2
     near = RESULT._replace(setup=setup._replace(delays="none"), kinds={"read": kind})
     near.save(tmp_path / "near.json")

@@ -15,38 +15,29 @@ import pytest
 import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from samples.live_clusters import build_live
 from typer.testing import CliRunner
 
 from dynamo.config import TableConfig, builtin
-from dynamo.model.effective_tables import place_table
 from dynamo.model.stale_reads import StaleCounts, StaleEstimate, is_never_stale
 from dynamo.model.system_tables import SHARED
-from dynamo.model.types import NodeId, TableId
-from dynamo.model.workers import node_of
+from dynamo.model.types import TableId
 from dynamo.operations.load.summary import summarize_staleness
-from dynamo.protocol import PROTOCOL_MAX
-from dynamo.ring.joint import Rings
-from dynamo.ring.placement import plan
-from dynamo.ring.regions import plan_regions
-from dynamo.ring.ring import Member, Region
-from dynamo.ring.workers import split_node
-from dynamo.toolkit.health.findings import ClusterReport
 from dynamo.toolkit.health.losses import predict_losses
-from dynamo.toolkit.health.reports import Diagnostics, HostFacts, NodeReport, NodeStatus, Versions
-from dynamo.toolkit.health.workers import merge_reports
-from dynamo_bench.harness.tables import TableTemplate
 from dynamo_bench.harness.workloads.mixes import build_mix_profile
 from dynamo_bench.tuning.advice import is_too_close
 from dynamo_bench.tuning.choices import QuorumChoice
 from dynamo_bench.tuning.live import candidates, cluster, comparison, handout, recommendation
 from dynamo_bench.tuning.live.candidates import rank_placements, rank_quorums
 from dynamo_bench.tuning.live.cluster import LiveCluster
-from dynamo_bench.tuning.live.recommendation import Question, Recommendation, recommend, show
+from dynamo_bench.tuning.live.display import show
+from dynamo_bench.tuning.live.question import Question
+from dynamo_bench.tuning.live.recommendation import Recommendation, recommend
 from dynamo_bench.tuning.live.sizing import TrialPlan, size_trial
 from dynamo_bench.tuning.live.staleness import simulate_client
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.live.trial import _Subject
-from dynamo_bench.tuning.pbs.measured import build_model, pool_sparse, read_pages
+from dynamo_bench.tuning.pbs.measured import build_model, pool_sparse
 from dynamo_bench.tuning.regions import advice
 from dynamo_bench.tuning.reports.drawing import LIGHT
 from dynamo_bench.tuning.requirements import (
@@ -65,7 +56,6 @@ pytestmark = pytest.mark.slow
 
 CART = TableConfig("cart", TableId(1))
 LEDGER = TableConfig("ledger", TableId(1), conflict_rule="strong")
-ONE_MS = ((0.999, 0), (1.0, 500), (None, 500))
 PLAN = TrialPlan(build_mix_profile("ycsb-a", 10), 100, is_rate_fixed=False)
 EVEN = TrafficSummary()
 FRESH = Requirements(stale=StalenessLimit(0.001, 100), tolerance=FaultTolerance(1, "node"))
@@ -79,39 +69,6 @@ def few_trials() -> Any:
         patch.setattr(cluster, "PROBES", 20)
         patch.setattr("dynamo.toolkit.staleness.histograms.SAMPLES_MIN", 20)
         yield
-
-
-def build_live(
-    zones: str,
-    *tables: TableConfig,
-    hosts: str = "",
-    regions: str = "",
-    workers: int = 1,
-    down: str = "",
-) -> LiveCluster:
-    """Each letter describes one node. Links and disks take 1 ms, and node i is i ms away."""
-    names = [NodeId(f"n{at + 1}") for at in range(len(zones))]
-    homes = [f"{zone}{host}" for zone, host in zip(zones, hosts or names, strict=True)]
-    nodes = map(
-        Member, names, homes, [zone.strip() for zone in zones], [1.0] * len(names), strict=False
-    )
-    members = [worker for node in nodes for worker in split_node(node, workers)]
-    ring = plan(members, 32, min(3, len(names))).ring
-    stored = list(tables)
-    if regions:
-        slots = {name: slot for slot, name in enumerate(dict.fromkeys(regions))}
-        inside = {at: [n for n, r in zip(names, regions, strict=True) if r == at] for at in slots}
-        groups = [Region(name, slot, 3, tuple(inside[name])) for name, slot in slots.items()]
-        ring = plan_regions(members, groups, 32).ring
-        stored = [place_table(None, table, slots, "") for table in tables]
-    delays = dict.fromkeys(["", *(each.node for each in members)], ONE_MS)
-    status = NodeStatus("serving", protocol=Versions(PROTOCOL_MAX, PROTOCOL_MAX))
-    up = NodeReport("h:1", status, Diagnostics(HostFacts(), delays=delays))
-    reports = {str(m.node): NodeReport("h:1") if node_of(m.node) == down else up for m in members}
-    report = merge_reports(ClusterReport(Rings(ring), stored, reports))
-    near = {name: [at + 1.0] * 300 for at, name in enumerate(names) if name != down}
-    template = TableTemplate(tables[0].name, tables[0])
-    return LiveCluster(report, read_pages(report), template, True, near, regions[:1])
 
 
 def survive(count: int, unit: str) -> Requirements:
@@ -219,7 +176,7 @@ def test_a_single_node_gets_no_recommendation() -> None:
 
 
 def test_quorums_that_need_a_node_that_is_down_do_not_qualify() -> None:
-    ranking = rank_quorums(build_live("abcde", CART, down="n2"), None, Requirements(), EVEN)
+    ranking = rank_quorums(build_live("abcde", CART, down="n2"), [3], Requirements(), EVEN)
     assert {each.choice[1:3] for each in ranking.candidates if not each.lacks} == {(1, 2), (2, 2)}
 
 
@@ -229,12 +186,14 @@ def test_a_strong_table_gets_the_n_that_it_needs() -> None:
     assert command == "dynamo table alter ledger n=5 --wait"
 
 
-def test_a_transactional_table_survives_no_more_than_the_shared_tables() -> None:
-    items = replace(LEDGER, name="tx.orders", n=5)
+def test_the_shared_tables_follow_a_transactional_table_to_a_larger_n() -> None:
+    items = replace(LEDGER, name="tx.orders")
     shared = [replace(LEDGER, name=name) for name in SHARED]
-    analysis = SurvivalAnalysis(build_live("abcde", items, *shared).report)
-    assert FaultTolerance(1, "node") in analysis.list_survived(items)
-    assert FaultTolerance(2, "node") in analysis.list_survived(replace(items, name="ledger"))
+    ranking = rank_quorums(build_live("abcde", items, *shared), None, survive(2, "node"), EVEN)
+    assert [(each.config.n, bool(each.lacks)) for each in ranking.candidates] == [
+        (5, False),
+        (3, True),
+    ]
 
 
 @pytest.mark.parametrize("table", [CART, LEDGER])
@@ -456,7 +415,7 @@ async def test_the_terminal_and_the_report_have_one_ranking(
     probed: tuple[int, int] | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     advice = await advise(build_live("abc", CART), probed=probed)
-    show(advice, "cart", tmp_path / "cart.html", as_json=False)
+    show(advice, "cart", tmp_path / "cart.html", as_json=False, shows_all=True)
     text, page = capsys.readouterr().out, (tmp_path / "cart.html").read_text()
     assert text.startswith(advice.headline)
     ranked = re.findall(r"(?m)^\W*?(\d?)\W+3\W+(\d)\W+(\d)\W+(\w+)\W+\d+\.", text)
@@ -469,7 +428,7 @@ async def test_the_terminal_and_the_report_have_one_ranking(
 async def test_rows_with_the_same_quorums_differ(capsys: pytest.CaptureFixture[str]) -> None:
     never_stale = Requirements(stale=StalenessLimit(0, 0))
     advice = await advise(build_live("abc", CART), probed=None, requirements=never_stale)
-    show(advice, "cart", None, as_json=False)
+    show(advice, "cart", None, as_json=False, shows_all=True)
     assert re.findall(r"3\W+2\W+2\W+([a-z]+)", capsys.readouterr().out) == ["false", "true"]
 
 
@@ -523,7 +482,7 @@ async def test_a_limit_of_zero_selects_the_same_quorums_although_others_are_fast
     advice = await advise(live, probed=probed, requirements=never_stale)
     assert advice.proposed.candidate.config == replace(table, sloppy=False)
     assert advice.ranking.candidates[0] == advice.proposed.candidate
-    verdict = "".join(handout.render_verdict("", advice.proposed, advice.present, advice.command))
+    verdict = "".join(handout.render_changes(advice.proposed, advice.present))
     assert "no fallback nodes" in verdict.partition("Costs")[2]
 
 
@@ -594,7 +553,10 @@ async def test_the_chart_plots_the_staleness_of_the_table(monkeypatch: pytest.Mo
     ranking = (await advise(build_live("abc", CART))).ranking
     ranking = ranking.revise(lambda each: each._replace(staleness=bound))
     monkeypatch.setattr(handout, "render_figure", lambda *parts: parts[-1](LIGHT))
-    parts: list[Any] = [*handout.render_evidence([], ranking, [])]
+    parts: list[Any] = [
+        *handout.render_candidates([], ranking),
+        *handout.render_charts([], ranking),
+    ]
     *_, table, reads, writes = parts
     assert "at most 0.024% stale after 100 ms" in table
     for axes in (*reads.axes, *writes.axes):
@@ -621,8 +583,8 @@ def test_the_model_hedges_slow_reads_as_the_client_does() -> None:
 async def test_the_report_leads_with_the_recommendation(tmp_path: Path) -> None:
     show(await advise(build_live("abc", CART)), "cart", tmp_path / "cart.html", as_json=True)
     page = (tmp_path / "cart.html").read_text()
-    parts = ["use n=3 r=1 w=2", "Gains", "1.00 ms rather than 2.00 ms", "Costs", "own writes"]
-    parts += ["n1, n2, n3", "UTC", "survive 1 node", "<svg"]
+    parts = ["use n=3 r=1 w=2", "<svg", "Gains", "1.00 ms rather than 2.00 ms", "Costs"]
+    parts += ["own writes", "n1, n2, n3", "UTC", "survive 1 node"]
     assert sorted(parts, key=page.index) == parts
 
 
@@ -631,7 +593,7 @@ async def test_settings_that_stay_are_compared_with_the_alternative(tmp_path: Pa
     advice = await advise(build_live("abc", CART)._replace(round_trips_ms=near))
     assert [side.candidate.config.r for side in advice.sides] == [2, 1]
     show(advice, "cart", tmp_path / "cart.html", as_json=True)
-    parts = ["keep n=3 r=2", "n=3 r=1", "Gains", "own writes", "Costs", "#1 present"]
+    parts = ["keep n=3 r=2", "Gains", "own writes", "Costs", "n=3 r=1", "#1 present"]
     assert sorted(parts, key=(tmp_path / "cart.html").read_text().index) == parts
 
 
