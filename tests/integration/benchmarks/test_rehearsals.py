@@ -58,7 +58,7 @@ async def test_a_rehearsal_finds_the_harm_that_each_table_permits(
     safe, weak, write_all, read_all = rehearsal.outcomes
     problems = [[*each.find_problems(survive("1-node"))] for each in rehearsal.outcomes]
     assert problems == [[], ["loses"], ["stops"], ["stops"]]
-    assert safe.count("outage", "reads") > 0 == safe.count_stale("outage")
+    assert safe.count_requests("outage", "reads") > 0 == safe.count_stale("outage")
     assert weak.count_stale("outage") > 0
     assert write_all.observations[0].phases["outage"].keeps_failing == {"writes"}
     assert read_all.observations[0].phases["outage"].keeps_failing == {"reads"}
@@ -142,7 +142,7 @@ async def test_a_paused_machine_fails_requests_but_no_candidate() -> None:
 
     (outcome,) = (await rehearse(script, show)).outcomes
     await asyncio.gather(*pauses)
-    assert outcome.count("return", "failed_reads") > 0
+    assert outcome.count_requests("return", "failed_reads") > 0
     assert outcome.find_problems(survive("1-node")) == {}
 
 

@@ -139,7 +139,7 @@ def build_table(sides: Sequence[Side]) -> Table:
 
 def list_rows(sides: Sequence[Side]) -> list[list[str]]:
     columns = [side.describe() for side in sides]
-    labels = dict.fromkeys(chain(max(columns, key=len, default={}), *columns))
+    labels = dict.fromkeys(chain(*sorted(columns, key=len, reverse=True)))
     rows = [[label, *(each.get(label, "") for each in columns)] for label in labels]
     return [row for row in rows if any(row[1:])]
 

@@ -82,11 +82,11 @@ class RehearsalReport(NamedTuple):
         rows = [headers + ["copy's read p99 ms", "copy's write p99 ms"] * has_latencies]
         for table, predicted, observed, outcome in self.verdicts:
             counts = [
-                [outcome.count(at, "failed_reads") for at in JUDGED],
-                [outcome.count(at, "failed_writes") for at in JUDGED],
+                [outcome.count_requests(at, "failed_reads") for at in JUDGED],
+                [outcome.count_requests(at, "failed_writes") for at in JUDGED],
                 [*map(outcome.count_lost, JUDGED)],
                 [*map(outcome.count_stale, JUDGED)],
-                [outcome.count(at, "partial_reads") for at in JUDGED],
+                [outcome.count_requests(at, "partial_reads") for at in JUDGED],
             ]
             row = [format_settings(table), _name_kinds(predicted), _name_kinds(observed)]
             row += ["/".join(map(str, pair)) for pair in counts]

@@ -96,15 +96,14 @@ def list_contenders(live: LiveCluster, ranking: Ranking, question: Question) -> 
     if question.requirements.stale == NEVER_STALE and live.exists:
         qualified.sort(key=lambda each: each.config != make_strict(own.config))
     others = list_others(qualified, own) if live.exists and not own.lacks else qualified
-    others = _put_each_n_first(others)
     if live.is_planned:  # no probe will run, and the ranking has rejected what needs one
-        others = [each for each in others if not each.lacks]
+        others = _put_each_n_first([each for each in others if not each.lacks])
         return [*others[:TRIED_MAX], own] if live.exists else [*others[:TRIED_MAX]]
     safe = [each for each in others if not evidence.find_risk(each.config, own)]
     if question.requirements.stale and not is_never_stale(own.config):
         safe = [each for each in qualified if is_never_stale(each.config)] or safe
     count = 1 if live.has_regions else TRIED_MAX  # other regions' users cannot be measured
-    best = (others if question.requirements.stale else safe)[:count]
+    best = _put_each_n_first(others if question.requirements.stale else safe)[:count]
     if safe and not any(each is safe[0] for each in best):
         best = [*best[: TRIED_MAX - 1], safe[0]]
     return [*best, own] if live.exists else best

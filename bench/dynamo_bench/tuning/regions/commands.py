@@ -56,10 +56,12 @@ def recommend_design(
     ranking = rank_designs(model, shares, requirements, traffic, strong=strong)
     if not ranking:
         raise typer.BadParameter("the regions have too few nodes for three replicas; add nodes")
+    if requirements.stale is None:  # as in one region, staler quorums need a stated limit
+        ranking = sorted(map(_require_overlap, ranking), key=lambda each: len(each.lacks))
     first = ranking[0]
     best = None if first.lacks else format_design(first.design, table, read_entry(table))
     design = first.design
-    if best and design.kind == "local" and design.r + design.w <= design.regions[0][1]:
+    if best and not _has_overlap(design):
         typer.echo(f"{OWN_WRITES_WARNING}.", err=True)
     step = None if best else _describe_next_step(first, requirements, len(shares))
     if as_json:
@@ -84,6 +86,16 @@ def recommend_design(
     else:
         out.print(step, markup=False, soft_wrap=True)
     return best is not None
+
+
+def _has_overlap(design: TableDesign) -> bool:
+    return design.kind != "local" or design.r + design.w > design.regions[0][1]
+
+
+def _require_overlap(row: RegionalAdvice) -> RegionalAdvice:
+    if _has_overlap(row.design):
+        return row
+    return row._replace(lacks=(*row.lacks, "R + W <= N needs --stale"))
 
 
 def _describe_next_step(closest: RegionalAdvice, requirements: Requirements, regions: int) -> str:

@@ -104,12 +104,12 @@ class Outcome(NamedTuple):
     table: TableConfig
     observations: Sequence[Observation]
 
-    def count(self, phase: Phase, name: str) -> int:
+    def count_requests(self, phase: Phase, name: str) -> int:
         return sum(each.phases[phase].count()[name] for each in self.observations)
 
     def count_stale(self, phase: Phase) -> int:
         forced = sum(each.last_stale for each in self.observations) if phase == "outage" else 0
-        return self.count(phase, "stale_reads") + forced
+        return self.count_requests(phase, "stale_reads") + forced
 
     def count_lost(self, phase: Phase) -> int:
         if phase == "return":
