@@ -142,6 +142,9 @@ async def test_the_advice_applies_and_every_survival_claim_holds(tmp_path: Path)
         assert advice["load"]["source"].startswith("Measured")
         assert advice["load"]["rate"] > 0 < advice["load"]["read_share"] < 1
         assert advice["command"] in report.read_text()
+        rehearsed = advice["rehearsal"]["candidates"]
+        assert all(each["observed"].keys() == each["predicted"].keys() for each in rehearsed)
+        assert proposed["settings"] in [e["settings"] for e in rehearsed if not e["observed"]]
 
         for lost in list_losses(proposed["survives"]):
             await asyncio.gather(*map(cluster.stop, lost))

@@ -24,16 +24,17 @@ def list_notes(
     *,
     rivals: Sequence[Candidate],
     size: TrialSize | None,
-    warnings: Sequence[str],
+    caveats: Sequence[str],
+    scarcity: str,
 ) -> list[str]:
-    """Return them with the most important first. `warnings` follow those about the proposal."""
+    """Return them with the most important first. `caveats` are those of the rehearsal."""
     tried = [each for each in ranking.candidates if each.choice.probed]
     staleness = [*_explain_staleness(ranking, best, tried, question.requirements.stale)]
     notes = [
-        " ".join(_explain_cluster(live, question)),
+        " ".join([*_explain_cluster(live, question), *caveats]),
         *staleness[:1],
         f"{OWN_WRITES_WARNING}." if best and not evidence.has_overlap(best.config) else "",
-        *warnings,
+        scarcity,
         *_explain_shortfalls(size),
         *_explain_ties(best, rivals, question),
         *_explain_medians(best),
@@ -111,7 +112,8 @@ def _explain_method(live: LiveCluster, size: TrialSize | None) -> Iterator[str]:
         if live.table.spec is not None:
             yield "The trial leaves out the cost of indexes, change logs and transactions."
     elif live.is_measured:
-        yield f"Latencies are modelled for {where} from the nodes' delays; --trial measures them."
+        remedy = "" if live.is_planned else "; --trial measures them"
+        yield f"Latencies are modelled for {where} from the nodes' delays{remedy}."
 
 
 def _explain_medians(best: Candidate | None) -> Iterator[str]:

@@ -137,7 +137,7 @@ class _Tests(NamedTuple):
     tried: Mapping[TableConfig, Candidate] = MappingProxyType({})
     size: TrialSize | None = None
     rehearsal: RehearsalReport | None = None
-    warning: str = ""
+    caveats: Sequence[str] = ()
 
 
 async def recommend(db: Database, question: Question) -> Recommendation:
@@ -183,8 +183,9 @@ async def _rehearse(live: LiveCluster, ranking: Ranking, question: Question) -> 
     try:
         report = await rehearse_candidates(live, [*tried.values()], question)
     except CannotRehearse as reason:
-        return _Tests(tried, warning=f"The failure was not rehearsed, because {reason}.")
-    return _Tests({at: report.reject_failed(each) for at, each in tried.items()}, rehearsal=report)
+        return _Tests(tried, caveats=[f"The failure was not rehearsed, because {reason}."])
+    tried = {config: report.reject_failed(each) for config, each in tried.items()}
+    return _Tests(tried, rehearsal=report, caveats=report.caveats)
 
 
 def _conclude(
@@ -226,12 +227,16 @@ def _conclude(
     scarcity = (
         size.explain_scarce() if size else explain_scarce(scarce, source, MORE_SAMPLES[source])
     )
-    warnings = [
-        tests.warning,
-        tests.rehearsal.describe_limits() if tests.rehearsal else "",
-        scarcity,
-    ]
-    notes = list_notes(live, question, ranking, best, rivals=rivals, size=size, warnings=warnings)
+    notes = list_notes(
+        live,
+        question,
+        ranking,
+        best,
+        rivals=rivals,
+        size=size,
+        caveats=tests.caveats,
+        scarcity=scarcity,
+    )
     is_plain = live.table.spec is None
     return Recommendation(
         ranking=ranking,
@@ -264,9 +269,8 @@ async def _observe_and_rank(db: Database, question: Question) -> tuple[LiveClust
     except ClusterIdle:
         if question.trial is None:
             raise
-    if (
-        live.report.rings.ring.holders == 1
-    ):  # it times no replica writes, and the trial measures the only choice
+    if live.report.rings.ring.holders == 1:
+        # It times no replica writes, and the trial measures the only choice.
         instant = {0.0: float(histograms.SAMPLES_MIN), inf: float(histograms.SAMPLES_MIN)}
         live = live._replace(pages={node: {"": instant} for node in live.pages})
     else:

@@ -72,9 +72,6 @@ class RehearsalReport(NamedTuple):
             if each.nodes_or_zones < count or UNITS.index(each.unit) < UNITS.index(unit)
         ]
 
-    def describe_limits(self) -> str:
-        return " ".join(self.caveats)
-
     def list_rows(self, *, has_latencies: bool) -> list[list[str]]:
         """Return the headers, and a row for each candidate."""
         headers = ["", "predicted", "observed", "failed reads", "failed writes", "lost writes"]
@@ -196,7 +193,7 @@ def _find_median_ms(counts: Mapping[float, float]) -> float:
 
 def _list_caveats(live: LiveCluster, verdicts: Sequence[Verdict]) -> Iterator[str]:
     for each in verdicts:
-        if each.observed.keys() - {"stale"} and not each.predicted:
+        if each.observed and not each.predicted:
             yield f"Against the prediction, {format_settings(each.table)} failed the rehearsal."
     exposed = [
         format_settings(each.table)

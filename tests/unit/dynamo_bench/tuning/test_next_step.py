@@ -170,6 +170,16 @@ def test_without_a_cluster_tune_plans_one(
     assert any(each.startswith("Next step: ") for each in lines) == bool(status)
 
 
+def test_a_cluster_that_is_too_large_to_copy_is_not_called_rehearsed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    options = "--nodes", "17", "--survive", "1-node", "--trial", "--json"
+    assert run_bench("tune", "--fit", "lnkd-ssd", *options) == 0
+    advice = json.loads(capsys.readouterr().out)
+    assert advice["rehearsal"] is None
+    assert "not rehearsed" in advice["notes"][0]
+
+
 def test_placements_get_a_next_step_too(capsys: pytest.CaptureFixture[str]) -> None:
     assert (
         run_bench("tune", "--rtt", "eu:us=80", "--survive", "1-region", "--strong", "--json") == 1

@@ -82,7 +82,7 @@ def test_two_equal_regions_stop_when_one_is_lost() -> None:
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ((), "regions: {eu: 3, us: 3, ap: 3}, r: 1, w: 2"),
+        ((), "regions: {eu: 3, us: 3, ap: 3}, r: 2, w: 2"),
         (("--rpo", "0"), "regions: {eu: 1, us: 1, ap: 1}, quorum: global"),
         (("--strong",), "regions: {eu: 1, us: 1, ap: 1}, conflict_rule: strong"),
         (("--rpo", "0", "--write-p99", "20ms"), None),
