@@ -121,27 +121,20 @@ async def test_the_copy_has_the_regions_and_the_dead_nodes(
 @pytest.mark.long
 async def test_a_paused_machine_fails_requests_but_no_candidate() -> None:
     """All nodes freeze for longer than the timeout, just after the restart."""
-    script = build_script("abc", "1-node", CART)._replace(phase_s=4.0)
-    earlier, pauses = {*psutil.Process().children(recursive=True)}, []
-
-    async def pause() -> None:
-        await asyncio.sleep(3)
-        started = {*psutil.Process().children(recursive=True)} - earlier
-        nodes = [each for each in started if each.net_connections()]
-        try:
-            for each in nodes:
-                each.suspend()
-            await asyncio.sleep(script.blueprint.timeout_s + 3)
-        finally:
-            for each in nodes:
-                each.resume()
+    script, steps = build_script("abc", "1-node", CART), []
+    earlier = {*psutil.Process().children(recursive=True)}
 
     def show(step: str, _: float) -> None:
-        if step.startswith("restarting"):
-            pauses.append(asyncio.create_task(pause()))
+        if steps and steps[-1].startswith("restarting"):
+            for each in {*psutil.Process().children(recursive=True)} - earlier:
+                if each.net_connections():
+                    each.suspend()
+                    asyncio.get_running_loop().call_later(
+                        script.blueprint.timeout_s + 2, each.resume
+                    )
+        steps.append(step)
 
     (outcome,) = (await rehearse(script, show)).outcomes
-    await asyncio.gather(*pauses)
     assert outcome.count_requests("return", "failed_reads") > 0
     assert outcome.find_problems(survive("1-node")) == {}
 

@@ -76,7 +76,7 @@ class RehearsalReport(NamedTuple):
         """Return the headers, and a row for each candidate."""
         headers = ["", "predicted", "observed", "failed reads", "failed writes", "lost writes"]
         headers += ["stale reads", "partial reads"]
-        rows = [headers + ["copy's read p99 ms", "copy's write p99 ms"] * has_latencies]
+        rows = [headers + ["copy's read, write p99 ms"] * has_latencies]
         for table, predicted, observed, outcome in self.verdicts:
             counts = [
                 [outcome.count_requests(at, "failed_reads") for at in JUDGED],
@@ -88,9 +88,9 @@ class RehearsalReport(NamedTuple):
             row = [format_settings(table), _name_kinds(predicted), _name_kinds(observed)]
             row += ["/".join(map(str, pair)) for pair in counts]
             log = outcome.observations[0].phases["outage"]
-            for is_write in (False, True) if has_latencies else ():
-                row.append(format_figure(log.find_p99_ms(is_write=is_write), ",.1f"))
-            rows.append(row)
+            p99s_ms = log.find_p99_ms(is_write=False), log.find_p99_ms(is_write=True)
+            latencies = ", ".join(format_figure(each, ".0f") for each in p99s_ms)
+            rows.append(row + [latencies] * has_latencies)
         return rows
 
     def as_json(self) -> dict[str, Any]:
