@@ -47,6 +47,7 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
+from dynamo_client._runtime.late_loading import load_before_fork
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -209,6 +210,8 @@ __all__ = [
     "encode_number",
     "typed",
 ]
+
+load_before_fork("dynamo_client.database")
 
 if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
 

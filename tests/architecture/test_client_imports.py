@@ -102,3 +102,54 @@ assert dynamo_client.sync.connect and dynamo_client.documents.Map
 assert dynamo_client.backups and dynamo_client.sync_backups
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
+def run_program(program):
+    """Return a program's output. It must print no error, not even from a thread or a fork hook."""
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    return result.stdout
+
+
+@pytest.mark.slow
+def test_a_thread_can_load_the_client_after_the_main_thread_has_ended():
+    program = """
+import threading
+from dynamo_client.sync import connect
+
+def work():
+    threading.main_thread().join()
+    print(type(connect("127.0.0.1:1")).__name__)
+
+threading.Thread(target=work).start()
+"""
+    assert run_program(program) == "Database\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_loading", [False, True])
+@pytest.mark.parametrize("package", ["dynamo_client", "dynamo_client.sync"])
+def test_a_forked_child_never_finds_the_client_half_loaded(package, is_loading):
+    program = f"""
+import os, signal, sys, threading, {package}
+
+loading, forking = threading.Event(), threading.Event()
+os.register_at_fork(before=forking.set)
+
+def pause(event, arguments):
+    if event == "import" and arguments[0] == "dynamo_client.table" and not loading.is_set():
+        loading.set()
+        forking.wait()
+
+if {is_loading}:
+    sys.addaudithook(pause)
+    threading.Thread(target=lambda: {package}.connect("127.0.0.1:1")).start()
+    loading.wait()
+if os.fork() == 0:
+    signal.alarm(30)
+    {package}.connect("127.0.0.1:1")
+    os._exit(0)
+print(os.wait()[1])
+"""
+    assert run_program(program) == "0\n"

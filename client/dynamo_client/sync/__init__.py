@@ -55,6 +55,7 @@ from dynamo.transactions.errors import (
     TransactionConflict,
     UnknownIndex,
 )
+from dynamo_client._runtime.late_loading import load_before_fork
 from dynamo_client.codecs import JSON, MSGPACK, RAW, Codec
 from dynamo_client.errors import (
     CannotDecode,
@@ -226,6 +227,8 @@ __all__ = [
     "encode_number",
     "typed",
 ]
+
+load_before_fork("dynamo_client.sync.table", "dynamo_client.sync.strong")
 
 
 def connect(
