@@ -16,6 +16,7 @@ from dynamo.toolkit.process.files import write_atomically
 from dynamo.toolkit.process.tasks import finish_in_thread
 from dynamo.transactions.dynamodb.stored_items import Checked, MalformedItem
 from dynamo.transactions.expiry import check_expiry
+from dynamo.transactions.storage.envelope import check_uncompressed
 from dynamo.transactions.table_model import DynamoDBModel, TableModel
 from dynamo.transactions.values import KEEP, Record
 from dynamo_client.database import Database
@@ -93,10 +94,12 @@ class ItemWriter:
         self._report = report
         self._model, self._table = model, db.transactions.table(model.info)
         self._started_ms = db.time_ms()
+        self._register_bytes = db.view().limits.value_bytes_max
 
     def check(self, row: Row) -> None:
         """Raise InvalidRequest if the table cannot hold the row. Safe in the reader's thread."""
         item = self._model.build_item(decode_row(row, self._model), (row.key, row.sort_key))
+        check_uncompressed(row.payloads[0], self._register_bytes)
         if (expiry := self._model.info.spec.expiry) is not None:
             check_expiry(expiry, item.value, self._started_ms)
 

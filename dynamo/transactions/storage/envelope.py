@@ -35,12 +35,12 @@ RowIds = tuple[tuple[int, bytes], ...]
 """(index id, row id) for each index that contains the item."""
 
 UNCOMPRESSED_BYTES_MAX = 4 << 20
-"""A new value in MSGPACK. Raising it: decoding one can take 70 times this much memory."""
+"""The size of a new value in MSGPACK. Decoding one can take 70 times this much memory."""
 SERVED_BYTES_MAX = 24 << 20
-"""What a node or gateway expands for one read. That is a whole frame, and over the 19 MB that a
-DynamoDB item takes if all its numbers have over a hundred zeros."""
+"""The most that a node or gateway decompresses for one read: the size of a frame. It must exceed
+the largest DynamoDB item, whose numbers take 19 MB when written out in full."""
 COMPRESSED_PER_PAGE = 2
-"""The compressed images that a page decodes. Each expands to about half a register or more."""
+"""The most compressed images in one page. Each expands to about half a register or more."""
 
 _COMPRESSED = b"\xc1"
 """No msgpack value starts with this byte."""
@@ -196,8 +196,8 @@ def encode_image(
 ) -> bytes | None:
     """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge.
 
-    `encoded` is the value in MSGPACK, if that is at hand. `bytes_max` limits that form, unless
-    a register is larger.
+    `encoded` is the value in MSGPACK, if that is at hand. `bytes_max` is passed to
+    `check_uncompressed`.
     """
     if value is None:
         return None
@@ -206,10 +206,7 @@ def encode_image(
     limit = max((register_bytes - _OVERHEAD_BYTES) // 2, register_bytes // 4)
     if len(image) <= limit - _MARGIN_BYTES:
         return image
-    if len(image) > (bytes_max := max(bytes_max, register_bytes)):
-        raise ValueTooLarge(
-            f"the value has {len(image)} bytes before compression; the limit is {bytes_max}"
-        )
+    check_uncompressed(image, register_bytes, bytes_max=bytes_max)
     image = min(image, _COMPRESSED + zlib.compress(image), key=len)
     if len(image) > limit - _MARGIN_BYTES and (packed := pack_item(value)) is not None:
         packed = _PACKED + packed
@@ -221,6 +218,17 @@ def encode_image(
             f"the value has {len(image)} bytes when compressed; the limit is {limit}"
         )
     return image
+
+
+def check_uncompressed(
+    encoded: bytes, register_bytes: int, *, bytes_max: int = UNCOMPRESSED_BYTES_MAX
+) -> None:
+    """Raise ValueTooLarge if a value in MSGPACK exceeds both `bytes_max` and a register."""
+    limit = max(bytes_max, register_bytes)
+    if len(encoded) > limit:
+        raise ValueTooLarge(
+            f"the value has {len(encoded)} bytes before compression; the limit is {limit}"
+        )
 
 
 def decode_image(image: bytes | None) -> Any:

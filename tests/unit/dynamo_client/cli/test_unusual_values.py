@@ -13,6 +13,7 @@ from drivers.served_console import serve_console
 from timing.generous_timeouts import TIMEOUT_MS
 from typer.testing import CliRunner
 
+from dynamo.transactions.storage.envelope import UNCOMPRESSED_BYTES_MAX
 from dynamo_client import MSGPACK, RAW, connect
 from dynamo_client.cli import app
 from dynamo_node import LocalCluster
@@ -104,6 +105,15 @@ async def test_an_export_keeps_them(cluster, tmp_path, table, extension):
         await run(cluster, "import", "copy", file)
         for key, value in VALUES.items():
             assert MSGPACK.encode(await copy.get(key)) == MSGPACK.encode(value)
+
+
+async def test_an_import_can_skip_a_row_that_is_too_large_before_compression(cluster, tmp_path):
+    file, values = tmp_path / "items.jsonl", {"large": "z" * UNCOMPRESSED_BYTES_MAX, "small": "z"}
+    file.write_text("\n".join(json.dumps({"key": k, "value": v}) for k, v in values.items()))
+    await run(cluster, "import", "copy", file, "--skip-invalid")
+    async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
+        copy = db.transactions.table("copy")
+        assert [await copy.get(key) for key in values] == [None, "z"]
 
 
 @pytest.mark.parametrize("table", TABLES)
