@@ -233,11 +233,14 @@ async def test_early_disconnect_is_harmless(node: Node) -> None:
     assert (await node.ask(b"GET /health HTTP/1.1\r\n\r\n"))[0] == 200
 
 
-async def test_a_client_that_closes_its_half_gets_the_response(node: Node) -> None:
+@pytest.mark.parametrize("header", [b"", b"Content-Length: 0\r\n"], ids=["plain", "aiohttp"])
+async def test_a_client_that_closes_its_half_gets_the_response(node: Node, header: bytes) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", node.http.port)
-    writer.write(b"GET /health HTTP/1.0\r\n\r\n")
+    writer.write(b"GET /health HTTP/1.0\r\n%b\r\n" % header)
     writer.write_eof()
-    assert (await reader.read()).endswith(b'{"ready": true}\n')
+    response = await reader.read()
+    assert response.startswith(b"HTTP/1.0 200 ")
+    assert response.endswith(b'{"ready": true}\n')
     writer.close()
 
 

@@ -1,8 +1,8 @@
 """The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
-aiohttp and the console would add half to a node's start, so this module answers a plain health
-check itself. The first scrape loads aiohttp and the Prometheus client, and the first other request
-the console, in a thread.
+Importing aiohttp and the console would lengthen a node's start by half, so this module answers a
+plain health check itself. The first scrape imports aiohttp and the Prometheus client in a thread.
+The first request for any other path also imports the console.
 
 Each connection serves one request. Receiving its head and sending the response each time out after
 `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
@@ -37,7 +37,7 @@ HEAD_BYTES_MAX = 32 << 10
 TIMEOUT_S = 5.0
 _HOST_HEADER = re.compile(rb"\r\nhost:", re.IGNORECASE)
 _PLAIN_HEALTH_CHECK = re.compile(
-    rb"GET /health(?:\?check=(ready|local|live))? HTTP/1\.[01]\r\n"
+    rb"GET /health(?:\?check=(?P<check>ready|local|live))? (?P<version>HTTP/1\.[01])\r\n"
     rb"(?:(?!(?i:content-length|transfer-encoding):)[A-Za-z0-9-]+:[\t -~]*\r\n)*\r\n"
 )
 _MONITORING = re.compile(rb"[A-Z]+ /(?:metrics|health)[ ?]")
@@ -192,8 +192,9 @@ class _Connection(asyncio.Protocol):
 
     def _serve(self) -> None:
         if health := _PLAIN_HEALTH_CHECK.fullmatch(self._received):
-            check = self._server.checks[(health[1] or b"ready").decode()]
-            self._respond(*report_health(check), "application/json")
+            check = self._server.checks[(health["check"] or b"ready").decode()]
+            version = health["version"].decode()
+            self._respond(*report_health(check), "application/json", version=version)
             return
         self._stop_timer()
         self._transport.pause_reading()
@@ -219,8 +220,10 @@ class _Connection(asyncio.Protocol):
         body = f"{status.phrase.lower()}{remedy}\n".encode()
         self._respond(status, body, "text/plain; charset=utf-8")
 
-    def _respond(self, status: HTTPStatus, body: bytes, content_type: str) -> None:
-        head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
+    def _respond(
+        self, status: HTTPStatus, body: bytes, content_type: str, *, version: str = "HTTP/1.1"
+    ) -> None:
+        head = f"{version} {status.value} {status.phrase}\r\nContent-Length: {len(body)}\r\n"
         head += f"Date: {formatdate(usegmt=True)}\r\nServer: dynamo-kv\r\n"
         head += f"Content-Type: {content_type}\r\nConnection: close\r\n\r\n"
         self._transport.write(head.encode() + body)
