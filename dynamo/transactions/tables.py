@@ -246,7 +246,7 @@ class EngineTables:
     ) -> RecordPage:
         """Read a page, and later those behind it, without the items that have expired.
 
-        After a page that was too large, `size_max` lets the size double with each page.
+        `size_max` shrinks when a page has too many compressed items, and doubles with each page.
         """
         page, catalog = None, self.engine.catalog
         while page is None:

@@ -320,7 +320,7 @@ class LogReader:
         *,
         skips_expired: bool,
     ) -> list[tuple[int, Change]]:
-        """Return the first rows. Without `skips_expired`, expired ones may hide all others."""
+        """Return the first rows. Without `skips_expired`, return none if many expired ones lead."""
         table = await self._catalog.find_shared(rows)
         page = await self._store.read_page(table, selection, None, limit, deadline_ms)
         while skips_expired and page.cursor and not page.entries:

@@ -77,7 +77,7 @@ ReadPage = Callable[[int, float], Awaitable[RecordPage]]
 
 
 class PageTooLarge(Exception):
-    """A page has too many compressed items. A page with a limit of 1 never has."""
+    """A page has too many compressed items. It is never raised for a limit of 1."""
 
     def __init__(self, fitting: int) -> None:
         self.fitting = fitting

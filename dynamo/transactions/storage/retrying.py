@@ -68,7 +68,7 @@ DEFAULT_N = 3
 SEEKS_AT_ONCE = 16
 """Partitions searched for a prefix. Raising it saves round trips in sparse indexes."""
 EMPTY_PAGE_MS, EMPTY_PAGE_SHARE = 100.0, 0.25
-"""A page that has found nothing starts no request after this long, or this share of its time."""
+"""A page that has found nothing ends after this long, or after this share of its timeout."""
 _UNKNOWN_VERSION = 1 << 62
 """Never matches, so the next `swap` fails and returns the register's state."""
 _CUT_OFF = (

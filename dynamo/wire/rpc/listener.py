@@ -48,7 +48,7 @@ class Listener:
         Raises InvalidRequest if the environment asks for a server that is unknown or missing.
         """
         self.server = choose_server()
-        if self.server == "ngh2":  # now, because an upgrade may replace it before the first call
+        if self.server == "ngh2":  # load it now: an upgrade may replace the file before any call
             import_module("dynamo.wire.rpc.nghttp2.connection")
         if self.server == "grpcio":
             log.info("serving gRPC through grpcio, which is slower than ngh2")

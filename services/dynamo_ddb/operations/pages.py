@@ -30,7 +30,7 @@ FETCHED_ITEMS = 64
 TABLE_FETCH_BYTES = 4 << 20
 """The memory of a fetch from a table, which the nodes end at 1 MiB. An index's has no such end."""
 SKIP_TIME_S = 5.0
-"""A page of this age ends among deleted items. Raising it risks the SDKs' timeouts."""
+"""A page stops skipping deleted items after this long. Raising it risks the SDKs' timeouts."""
 CURSOR_ATTRIBUTE = "dynamo:cursor"
 """The only attribute of a `LastEvaluatedKey` at a position that no item's key describes."""
 _RANGE_ID_BYTES = 8
