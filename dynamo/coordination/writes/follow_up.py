@@ -21,7 +21,7 @@ from dynamo.records.record import (
 )
 
 GAPS_MAX: Final = 2
-"""A record with this many gaps for one actor is compacted as soon as all owners agree on it."""
+"""A record with this many gaps between one actor's dots is compacted once all owners agree."""
 
 
 def ship(state: CoordinatorState, key: ItemKey, built: BuiltRecord, now_ms: float) -> None:

@@ -84,6 +84,17 @@ def test_history_gaps_close_when_the_missing_owner_returns() -> None:
     assert cluster.values("n2", KEY, r=3) == [b"back 2"]
 
 
+def test_one_crash_causes_no_gap_check() -> None:
+    """A check for every rewritten item would multiply the messages of each write."""
+    cluster = DiskCluster()
+    context = done(cluster.put("n1", KEY, b"before"))
+    cluster.crash("n1")
+    cluster.start("n1")
+    done(cluster.put("n1", KEY, b"after", context))
+    assert cluster.record("n1", KEY).history.gaps
+    assert cluster.record("n1", KEY) == cluster.record("n2", KEY)
+
+
 def test_a_rebuilding_owner_closes_no_gap() -> None:
     """It has the latest record, but may still lack earlier writes that it acknowledged."""
     cluster = DiskCluster()

@@ -212,7 +212,7 @@ def test_gaps_are_closed_only_when_every_region_agrees() -> None:
                 heal = simulation.regions.isolate("us")
             await simulation.put("eu1", DOCUMENT, b"k", add)
         await simulation.passing(1000)
-        assert count_gaps() == 2
+        assert count_gaps() == 3, "one from the first write, and one from each crash"
         heal()
         await simulation.until(simulation.cluster.is_quiet)
         await simulation.put("eu1", DOCUMENT, b"k", add)

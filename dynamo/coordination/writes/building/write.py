@@ -51,7 +51,7 @@ class BuiltRecord:
     __slots__ = ("base", "context", "counted", "data", "expires_ms", "gaps", "patch", "stamp")
 
     def __init__(self, data: bytes, context: bytes, stamp: Stamp, gaps: int, base: bytes) -> None:
-        """`gaps` is the highest gap count of any actor; `base` is the previous record's digest."""
+        """`gaps` is the result of `count_gaps`; `base` is the previous record's digest."""
         self.data = data
         self.context = context
         self.stamp = stamp
@@ -116,5 +116,12 @@ def finish(
 
 
 def count_gaps(gaps: Mapping[Actor, tuple[Interval, ...]]) -> int:
-    """Return the highest gap count of any actor."""
-    return max(map(len, gaps.values())) if gaps else 0
+    """Return the highest gap count of any actor, without the gap before its first dot.
+
+    Nearly every record has that one (`find_forgotten`), so it is no reason for a compaction.
+    """
+    most = 0
+    for intervals in gaps.values():
+        leading = 1 if intervals and intervals[0][0] == 1 else 0
+        most = max(most, len(intervals) - leading)
+    return most
