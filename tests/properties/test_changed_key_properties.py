@@ -5,8 +5,8 @@ import sys
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.model.keys import register_key
-from dynamo.model.types import ItemKey
+from dynamo.model.keys import item_key, register_key
+from dynamo.model.types import ItemKey, PartitionId, TableId
 from dynamo.storage.memory import changed_keys, register_writes
 from dynamo.storage.memory.changed_keys import PLACE_BITS, ChangedKeys
 
@@ -125,3 +125,20 @@ def test_silent_keys_take_no_memory_in_the_history_of_registers() -> None:
     changed.add({**removed, register_key(ItemKey(b"a")): b"record"}, removed.keys())
     _, (_, [records]) = changed.list_histories()[1].cut(1, 2, 1 << 20)
     assert sys.getsizeof(records) < 1000
+
+
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(1, 2), st.booleans())), st.integers(1, 4))
+def test_a_lost_position_gets_the_newest_registers_of_its_table(
+    writes: list[tuple[int, int, bool]], limit: int
+) -> None:
+    changed = ChangedKeys()
+    newest: list[ItemKey] = []
+    for partition, table, is_register in writes:
+        key = item_key(PartitionId(partition), TableId(table), b"\0\0\0\0\1", b"")
+        key = register_key(key) if is_register else key
+        changed.add({key: b"record"})
+        if is_register and table == 1:
+            newest = [key, *[each for each in newest if each != key]]
+    page = changed.behind_in(TableId(1), 1 << 60, len(writes), limit)
+    assert not page.reaches
+    assert page.keys == tuple(newest[:limit])

@@ -30,13 +30,7 @@ from typing import Any
 import msgpack
 
 from dynamo.limits import NodeLimits
-from dynamo.model.keys import (
-    ITEM_KEY_BYTES_MIN,
-    REGISTERS,
-    is_register_key,
-    item_of_register,
-    table_of_key,
-)
+from dynamo.model.keys import ITEM_KEY_BYTES_MIN, REGISTERS, is_register_key, item_of_register
 from dynamo.model.types import ItemKey, TableId
 from dynamo.ports import PLACE_BITS, ChangeLogPage, KeyWrites
 from dynamo.storage.memory.register_writes import RegisterWrites
@@ -51,6 +45,8 @@ FRESH_BYTES_MAX = 1 << 20
 KEPT_KEYS_MAX = 16_384
 """Keys in the tail. Raising it: a longer pause at each checkpoint, about 50 ns per key."""
 
+_REGISTER_TABLE_AT = len(REGISTERS[0]) + 2
+"""In a register's key, the table id follows the prefix and the partition."""
 _GROUP_BYTES = 15 << 10
 """What a buffered group counts besides its own bytes, so that at most 69 are buffered."""
 _OFFSET_MASK = (1 << PLACE_BITS) - 1
@@ -134,7 +130,7 @@ class ChangedKeys:
         own = self._watched.histories.get(table)
         if own is not None and own.since << PLACE_BITS <= position <= page.upto:
             return own.read_keys(position, (page.upto >> PLACE_BITS) - 1, limit)
-        return page._replace(keys=self._list_newest_registers_in(table)[:limit])
+        return page._replace(keys=self._list_newest_registers_in(table, limit))
 
     def watch(self, table: TableId, first: int) -> bool:
         """Keep a table's history from group `first`, or as far back as possible; True if new."""
@@ -267,10 +263,17 @@ class ChangedKeys:
                 self._registers.restore(kept)
             self.prepend(self.since - len(ends), [(before, ends, keys)])
 
-    def _list_newest_registers_in(self, table: TableId) -> tuple[ItemKey, ...]:
+    def _list_newest_registers_in(self, table: TableId, limit: int) -> tuple[ItemKey, ...]:
+        """Every new stream causes this search on each member, so it decodes no key."""
         keys: list[ItemKey] = self._keys[-KEPT_KEYS_MAX:]  # type: ignore[assignment]
-        registers = filter(is_register_key, dict.fromkeys(reversed(keys)))
-        return tuple([key for key in registers if table_of_key(item_of_register(key)) == table])
+        table_id = table.to_bytes(4)
+        found: dict[ItemKey, None] = {}
+        for key in reversed(keys):
+            if key.startswith(table_id, _REGISTER_TABLE_AT) and is_register_key(key):
+                found[key] = None
+                if len(found) == limit:
+                    break
+        return tuple(found)
 
     def _copy(self, first: int, end: int) -> SavedKeys:
         before, upto = self._end(first - 1), self._end(end - 1)
