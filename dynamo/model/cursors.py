@@ -46,7 +46,7 @@ CURSOR_BYTES_MAX = 64 << 10
 """Larger than any valid cursor, which takes about 30 bytes per member."""
 NUMBER_MAX = (1 << 63) - 1
 UNPLACED = NUMBER_MAX
-"""The position of a member that is about to rejoin. No log reaches it, and nothing was lost."""
+"""The position of a member that rejoins on the next page. It does not count as a lost position."""
 _CHECK_BYTES = 4
 
 Standbys = Mapping[str, Mapping[Actor, int]]

@@ -131,7 +131,7 @@ class ChangeReader(Component):
             if not changed.left or len(found) >= CHANGES_AT_ONCE:
                 break
         if not changed.reaches and self._versions.active < V_REJOIN_KEYS:
-            found = {}  # the coordinator would pass them to a new stream
+            found = {}  # an older coordinator would deliver them even to a new stream
         marks = tuple(map(self._accepted, found)) if table in self._strong else ()
         return ChangesResponse(
             CHANGES_RESPONSE,

@@ -300,11 +300,12 @@ class WatchCoordinator(Exchanges):
     def _sort_answers(
         self, page: _Page, after: Cursor
     ) -> tuple[list[ChangesResponse], list[Actor]]:
-        """Return the answers whose keys the consumer must read, and who rejoins one page later.
+        """Return the answers whose keys the consumer must read, and the actors to mark UNPLACED.
 
-        A member that rejoins reports its newest strong items, so that reading them settles the
-        writes that are under way. The page's cursor must name it first, or the reads would return
-        its versions from before the cursor. A member that has joined since has none of those.
+        A member that rejoins reports its newest strong items, and reading them settles the writes
+        under way. If the page's cursor does not name the member, those reads would also return
+        versions from before the cursor, so it rejoins one page later. A member that joined the
+        cluster after the cursor has no such versions, and rejoins at once.
         """
         named = set(map(node_of, page.cursor.numbers))
         reported: list[ChangesResponse] = []

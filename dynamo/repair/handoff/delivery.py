@@ -45,8 +45,8 @@ WINDOW_BYTES_MAX = 1 << 20
 BUSY_WINDOW = 64
 """The largest window of an owner that has clients, whose requests wait while it merges a batch."""
 OFFER_SHARE = 1 / 8
-"""Offers follow a batch of which the owner had more than this share. Raising it sends more records
-twice; lowering it takes more round trips."""
+"""If the owner already had more than this share of a batch, the next batch has only digests.
+Raising it sends more records twice; lowering it takes more round trips."""
 FAST_ACK_MS = 50.0
 """An acknowledgement within this time grows the window; a slower one halves it."""
 ACK_TIMEOUT_MS = 5000.0
@@ -98,7 +98,7 @@ class _Delivery:
         self.cut_ms = resume_ms
         self.in_flight: dict[int, _Request] = {}
         self.keys: set[ItemKey] = set()
-        """Those of the hints in flight."""
+        """The keys of the hints in flight."""
         self.bytes = 0
         self.is_idle = False
         """Whether the owner has reported that it has no clients."""

@@ -1,7 +1,7 @@
 """The owner's side of hinted handoff: stores batches of hints, and notices a backlog of them.
 
-An offered digest stands for the local record that has it, which is then written like a hint that
-came whole. Change streams and the log's other readers therefore cannot tell the two apart.
+If an offered digest matches the local record, that record is written again. Change streams and the
+log's other readers therefore see the same write as if the whole hint had arrived.
 
 Invariant: a response lists an item as stored only when its merge is durable.
 """

@@ -1,4 +1,4 @@
-"""Holds back the regular passes within a region while this node receives many missed writes.
+"""Delays the passes within a region while this node receives many missed writes.
 
 A pass would copy the records that hints are about to bring. The node judges by the hints that
 arrive, so it waits for no holder that is down, cut off or too slow. Its peers' passes wait longer
@@ -10,23 +10,23 @@ Invariant: passes wait for at most WAIT_MS_MAX, after which they can start for a
 from math import inf
 
 BACKLOG_MIN = 32
-"""Hints, or new records in one pass, from which they count as a backlog."""
+"""This many hints, or this many new records in one pass, are a backlog."""
 QUIET_MS = 1200.0
-"""A backlog is over when none has arrived for this time, which outlasts a hint holder's pause after
-a refusal. Raising it delays the end of each catch-up."""
+"""A backlog is over when nothing has arrived for this time, which exceeds a hint holder's pause
+after a refusal. Raising it delays the end of each catch-up."""
 WAIT_MS_MAX = 60_000.0
 """A steady stream of hints may never end. Raising it delays the repair of writes that have no hint;
 lowering it makes passes compete with a long delivery."""
 
 
 class LocalBacklog:
-    """That of one kind of tree. It outlives epochs, so that they do not renew its limit."""
+    """The backlog of records or of registers. A new epoch keeps it, and so its time limit."""
 
     def __init__(self) -> None:
         self.own_pass_ms = -inf
         """This node starts no regular pass before this time."""
         self.peer_pass_ms = -inf
-        """It joins none before this time."""
+        """Until this time it declines its peers' passes over all trees, even requested ones."""
         self._limit_ms = -inf
         self._last_ms = -inf
         self._hints = 0

@@ -167,7 +167,7 @@ class RegisterPasses(Passes):
         super()._end(running, now_ms)
 
     def _yield_to_backlog(self, running: RunningPass, now_ms: float) -> None:
-        """These passes can follow each other without a gap, so the backlog's limit applies."""
+        """Give up the priority at the backlog's time limit: under load, every pass fetches."""
         super()._yield_to_backlog(running, now_ms)
         if now_ms >= self.backlog.peer_pass_ms:
             self._fetching = None
