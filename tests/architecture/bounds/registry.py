@@ -634,7 +634,7 @@ ITEMS: tuple[Bound, ...] = (
         "unit/dynamo_node/test_grpc_server.py::test_invalid_request_never_reaches_the_node",
     ),
     Bound(
-        "history gaps per writer in a record",
+        "history gaps between one writer's versions of a record",
         ("dynamo.coordination.writes.follow_up:GAPS_MAX",),
         "the gaps are closed once all owners agree and no other member has another version",
         "",
