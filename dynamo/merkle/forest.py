@@ -25,36 +25,41 @@ See design/storage.md#saved-merkle-trees.
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import groupby, takewhile
 from typing import Final
 
 import msgpack
 from zlib_ng import zlib_ng
 
+from dynamo.merkle.layout import NO_TABLES, Layout, amend_layout, compare_layouts, unpack_layout
 from dynamo.merkle.sketch import KeySketch
 from dynamo.merkle.tree import LEAVES, ROOT, HashTree, leaf_of
-from dynamo.model.keys import REGISTERS
-from dynamo.model.types import PartitionId, TableId
-
-Layout = dict[TableId, int]
-"""N by table."""
+from dynamo.model.keys import HINT_PREFIX, REGISTERS
+from dynamo.model.types import PartitionId
+from dynamo.util.packed_arrays import join_array, split_array
 
 SAVED_TREES_MAX: Final = 2048
 """Non-empty trees in a snapshot, each 8 KiB plus 16 keys; the other partitions are scanned after a
 restart. Raising it: larger checkpoints on nodes that own thousands of partitions."""
+LOGGED_TABLES: Final = 32
+"""A change of more tables is left to the next snapshot. Raising it: larger logs when a node with
+many tables starts; lowering it: more scans after a crash."""
 
 _FORMAT: Final = 2
 """Format 1 has no sketches. Its release ignores a later one, and scans."""
 # A journal entry is two words: `partition · table · action`, and an argument. An action below
 # LEAVES is a leaf, and its argument is XORed into that leaf.
 _ACTION_BITS: Final = 12
+_ACTION_MASK: Final = (1 << _ACTION_BITS) - 1
 _SET_N: Final = LEAVES
 _CLEAR: Final = LEAVES + 1
 _REGISTER_PREFIX: Final = REGISTERS[0]
 _ENTRY: Final = struct.Struct("<QQ")
 
-_SavedTree = tuple[int, bytes, tuple[bytes, ...]]
-_SavedPartition = tuple[int, list[tuple[TableId, int]], list[_SavedTree]]
+_TABLE_MASK: Final = 0xFFFFFFFF
+
+_SavedTree = tuple[int, bytes, KeySketch]
+_SavedPartition = tuple[int, Layout, list[_SavedTree]]
 
 
 class Forest:
@@ -69,10 +74,10 @@ class Forest:
         self._journal: dict[bytes | int, bytes] = {}
         """The entries by index, and after the last change of a layout by key. One entry per key
         lets `replay` match them up."""
-        self._layouts: dict[PartitionId, Layout] = {}
-        self._trees: dict[PartitionId, dict[int, HashTree]] = {}
-        self.by_prefix: dict[bytes, tuple[HashTree, int]] = {}
-        """Each hashed table's tree and journal address, by key prefix (partition and table)."""
+        self._layouts: dict[int, Layout] = {}
+        self._trees: dict[int, dict[int, HashTree]] = {}
+        self.unhashed_writes = 0
+        """The number of records written outside the trees, such as those that are not owned."""
         self._hashed_key: bytes | None = None
         self._has_unsaved_scan = False
         self.wants_snapshot = False
@@ -83,16 +88,18 @@ class Forest:
 
     def partitions(self) -> list[PartitionId]:
         """Return the partitions that have a hashed table."""
-        return list(self._layouts)
+        return [PartitionId(partition) for partition in self._layouts]
 
     def layout(self, partition: PartitionId) -> Layout:
-        """Return a copy of a partition's layout."""
-        return dict(self._layouts.get(partition, {}))
+        return self._layouts.get(partition, NO_TABLES)
 
-    def find_n(self, partition: PartitionId, table: TableId) -> int:
-        """Return the N under which a table is hashed, or 0."""
+    def find_tree(self, key: bytes) -> HashTree | None:
+        """Return the tree that hashes an item, if any."""
+        partition = key[0] << 8 | key[1]
         layout = self._layouts.get(partition)
-        return 0 if layout is None else layout.get(table, 0)
+        if layout is None:
+            return None
+        return self._trees[partition].get(layout.tables.get(int.from_bytes(key[2:6]), 0))  # type: ignore[call-overload]
 
     def list_factors(self, partition: PartitionId) -> list[int]:
         """Return the N of each tree of a partition."""
@@ -111,9 +118,8 @@ class Forest:
 
     def change(self, key: bytes, delta: int) -> None:
         """Account for the write of `key` that follows, if its table is hashed."""
-        try:
-            tree, address = self.by_prefix[key[:6]]
-        except KeyError:
+        tree = self.find_tree(key)
+        if tree is None:
             return
         leaf = leaf_of(key)
         tree.change(leaf, delta)
@@ -122,7 +128,7 @@ class Forest:
         if key in self._journal:
             delta ^= _ENTRY.unpack(self._journal[key])[1]
         if self._on_logged is not None:
-            self._journal[key] = _ENTRY.pack(address | leaf, delta)
+            self._journal[key] = _ENTRY.pack(int.from_bytes(key[:6]) << _ACTION_BITS | leaf, delta)
 
     def check_write(self, key: bytes) -> None:
         """Clear the partition unless `change` announced this write. Engines call it for each."""
@@ -130,29 +136,39 @@ class Forest:
             self._hashed_key = None
         elif self._registers is not None and key.startswith(_REGISTER_PREFIX):
             self._registers.check_write(key[6:])
-        elif key[:6] in self.by_prefix:
+        elif self.find_tree(key) is not None:
             self.clear(PartitionId(key[0] << 8 | key[1]))
+        elif not key.startswith(HINT_PREFIX):
+            self.unhashed_writes += 1
 
-    def set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
-        """Add a table to a layout, or remove it with N = 0.
+    def set_layout(self, partition: PartitionId, layout: Layout) -> None:
+        """Change which tables are hashed.
 
-        The table must have no records in the partition, unless its whole tree is being removed.
+        Those that enter or leave must have no records in the partition, unless their whole tree is
+        being removed.
         """
-        self._set_n(partition, table, n)
-        self._log(_address(partition, table) | _SET_N, n)
+        change = compare_layouts(self.layout(partition), layout)
+        if not change.tables:
+            return
+        self._set_layout(partition, layout)
+        if len(change.tables) > LOGGED_TABLES:
+            self._log([_pack_entry(partition, 0, _CLEAR, 0)])
+            self._has_unsaved_scan = self._has_unsaved_scan or bool(layout.tables)
+            return
+        entries = [_pack_entry(partition, table, _SET_N, 0) for table in change.leaving]
+        for table, n in change.entering.items():
+            entries.append(_pack_entry(partition, table, _SET_N, n))
+        self._log(entries)
 
     def apply_scan(
-        self, partition: PartitionId, changes: Layout, found: dict[int, HashTree]
+        self, partition: PartitionId, layout: Layout, found: dict[int, HashTree]
     ) -> None:
-        """Give some tables a new N, or 0. `found` has, by N, the hashes that enter or leave."""
-        for table in changes:
-            self._set_n(partition, table, 0)
-        for table, n in changes.items():
-            self._set_n(partition, table, n)
+        """Change which tables are hashed. `found` has, by N, the hashes that enter or leave."""
+        self._set_layout(partition, layout)
         for n, tree in found.items():
             self._trees[partition][n].merge(tree)
         # These hashes are too many for the log, so only the next snapshot saves them.
-        self._log(_address(partition, 0) | _CLEAR, 0)
+        self._log([_pack_entry(partition, 0, _CLEAR, 0)])
         self._has_unsaved_scan = True
 
     def finish_scans(self) -> None:
@@ -161,8 +177,8 @@ class Forest:
 
     def clear(self, partition: PartitionId) -> None:
         """Forget a partition's trees."""
-        self._clear(partition)
-        self._log(_address(partition, 0) | _CLEAR, 0)
+        self._set_layout(partition, NO_TABLES)
+        self._log([_pack_entry(partition, 0, _CLEAR, 0)])
         self.on_clear(partition)
 
     def clear_sketches(self) -> None:
@@ -190,23 +206,28 @@ class Forest:
         `written` has the group's keys in the order of their first writes.
         """
         if journal is None:
-            for partition in self.partitions():
-                self._clear(partition)
+            self._layouts.clear()
+            self._trees.clear()
             return
         keys_by_word: dict[int, list[bytes]] = {}
         for key in written:
             if isinstance(key, bytes):
                 address = int.from_bytes(key[:6], "big") << _ACTION_BITS
                 keys_by_word.setdefault(address | leaf_of(key), []).append(key)
-        for word, argument in _ENTRY.iter_unpack(journal):
-            prefix, action = word >> _ACTION_BITS, word & (1 << _ACTION_BITS) - 1
-            if action == _CLEAR:
-                self._clear(PartitionId(prefix >> 32))
-            elif action == _SET_N:
-                self._set_n(PartitionId(prefix >> 32), TableId(prefix & 0xFFFFFFFF), argument)
-            elif (entry := self.by_prefix.get(prefix.to_bytes(6, "big"))) is not None:
-                keys = keys_by_word.get(word, [b""])
-                entry[0].change_item(keys.pop(0) if len(keys) > 1 else keys[0], action, argument)
+        for (partition, kind, _), run in groupby(_ENTRY.iter_unpack(journal), _classify_entry):
+            if kind == _CLEAR:
+                self._set_layout(partition, NO_TABLES)
+            elif kind == _SET_N:
+                changes = tuple([(word >> _ACTION_BITS & _TABLE_MASK, n) for word, n in run])
+                self._set_layout(partition, amend_layout(self.layout(partition), changes))
+            else:
+                for word, delta in run:
+                    self._replay_write(word, delta, keys_by_word.get(word, [b""]))
+
+    def _replay_write(self, word: int, delta: int, keys: list[bytes]) -> None:
+        tree = self.find_tree((word >> _ACTION_BITS).to_bytes(6, "big"))
+        if tree is not None:
+            tree.change_item(keys.pop(0) if len(keys) > 1 else keys[0], word & _ACTION_MASK, delta)
 
     def snapshot(self, number: int) -> Callable[[], bytes]:
         """Copy the leaves as of log group `number`; return an encoder that any thread may call."""
@@ -220,68 +241,73 @@ class Forest:
         if form not in (1, _FORMAT) or stamp != number:
             return
         self.next_audit, packed = fields
-        for partition, layout, trees in msgpack.unpackb(zlib_ng.decompress(packed)):
-            for table, n in layout:
-                self._set_n(partition, table, n)
-            for n, leaves, *sums in trees:
+        for saved in split_array(zlib_ng.decompress(packed)):
+            packed_partition, layout, trees = split_array(saved)
+            partition = msgpack.unpackb(packed_partition)
+            self._set_layout(partition, unpack_layout(layout))
+            for n, leaves, *sums in msgpack.unpackb(trees):
                 self._trees[partition][n].load(leaves)
                 self._trees[partition][n].sketch = KeySketch(sums[0] if sums else ())
 
     def _copy_partitions(self) -> Iterator[_SavedPartition]:
         left = SAVED_TREES_MAX
-        previous: Layout = {}
-        pairs: list[tuple[TableId, int]] = []
         for partition, layout in self._layouts.items():
-            trees = self._trees[partition]
-            saved = [
-                (n, tree.dump(), tree.sketch.dump())
-                for n, tree in trees.items()
-                if not tree.is_untouched()
-            ]
-            if len(saved) <= left:
-                left -= len(saved)
-                if layout != previous:  # most partitions have the same
-                    previous, pairs = layout, list(layout.items())
-                yield partition, pairs, saved
+            used = [(n, at) for n, at in self._trees[partition].items() if not at.is_untouched()]
+            if len(used) <= left:
+                left -= len(used)
+                yield partition, layout, [(n, at.dump(), at.sketch.copy()) for n, at in used]
 
-    def _set_n(self, partition: PartitionId, table: TableId, n: int) -> None:
-        if partition not in self._layouts:
-            self._layouts[partition], self._trees[partition] = {}, {}
-        layout, trees = self._layouts[partition], self._trees[partition]
-        address = _address(partition, table)
-        prefix = (address >> _ACTION_BITS).to_bytes(6, "big")
-        if n:
-            layout[table] = n
-            if n not in trees:
-                trees[n] = HashTree()
-            self.by_prefix[prefix] = trees[n], address
-        elif table in layout:
-            before = layout.pop(table)
-            del self.by_prefix[prefix]
-            if before not in layout.values():
-                del trees[before]
-        if not layout:
-            del self._layouts[partition], self._trees[partition]
+    def _set_layout(self, partition: int, layout: Layout) -> None:
+        before = self._layouts.get(partition, NO_TABLES)
+        if not layout.tables:
+            self._layouts.pop(partition, None)
+            self._trees.pop(partition, None)
+            return
+        self._layouts[partition] = layout
+        if layout.factors != before.factors:
+            trees = self._trees.get(partition, {})
+            self._trees[partition] = {n: trees.get(n) or HashTree() for n in sorted(layout.factors)}
 
-    def _clear(self, partition: PartitionId) -> None:
-        for table in self.layout(partition):
-            self._set_n(partition, table, 0)
-
-    def _log(self, word: int, argument: int) -> None:
-        if self._on_logged is not None:
+    def _log(self, entries: list[bytes]) -> None:
+        if self._on_logged is None:
+            return
+        journal = self._journal
+        if journal and isinstance(next(reversed(journal)), bytes):
             # A later write must not join an entry from before this change.
-            keys = [*takewhile(lambda key: isinstance(key, bytes), reversed(self._journal))]
-            entries = [*map(self._journal.pop, reversed(keys)), _ENTRY.pack(word, argument)]
-            self._journal.update(enumerate(entries, len(self._journal)))
-            self._on_logged()
+            keys = [*takewhile(lambda key: isinstance(key, bytes), reversed(journal))]
+            entries = [*map(journal.pop, reversed(keys)), *entries]
+        for entry in entries:
+            journal[len(journal)] = entry
+        self._on_logged()
 
 
-def _address(partition: int, table: int) -> int:
-    return (partition << 32 | table) << _ACTION_BITS
+def _pack_entry(partition: int, table: int, action: int, argument: int) -> bytes:
+    return _ENTRY.pack((partition << 32 | table) << _ACTION_BITS | action, argument)
+
+
+def _classify_entry(entry: tuple[int, int]) -> tuple[PartitionId, int, bool]:
+    """Return what the entries have in common that are replayed together.
+
+    Removals stay apart from additions, because a tree ends with its last table.
+    """
+    word, argument = entry
+    action = word & _ACTION_MASK
+    return PartitionId(word >> _ACTION_BITS + 32), action if action >= LEAVES else 0, not argument
 
 
 def _encode_snapshot(number: int, next_audit: int, partitions: list[_SavedPartition]) -> bytes:
-    # The leaves of a small store are mostly zeros.
-    packed = zlib_ng.compress(msgpack.packb(partitions), 1)
+    """Each partition is encoded by itself, so that the event loop gets the GIL in between."""
+    compressor = zlib_ng.compressobj(1)  # The leaves of a small store are mostly zeros.
+    parts = [compressor.compress(msgpack.Packer().pack_array_header(len(partitions)))]
+    for partition, layout, trees in partitions:
+        dumped = msgpack.packb([_dump_tree(tree) for tree in trees])
+        fields = [msgpack.packb(partition), layout.packed, dumped]
+        parts.append(compressor.compress(join_array(fields)))
+    packed = b"".join([*parts, compressor.flush()])
     encoded: bytes = msgpack.packb((_FORMAT, number, next_audit, packed))
     return encoded
+
+
+def _dump_tree(tree: _SavedTree) -> tuple[object, ...]:
+    n, leaves, sketch = tree
+    return n, leaves, sketch.dump()

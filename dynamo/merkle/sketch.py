@@ -74,6 +74,14 @@ class KeySketch:
         """XOR another sketch in: this adds its items, or removes those that are in both."""
         self._sums = [one ^ two for one, two in zip(self._sums, other._update_sums(), strict=True)]
 
+    def copy(self) -> KeySketch:
+        """Return an independent sketch, and leave the pending writes to its `dump`."""
+        copy = KeySketch()
+        copy._sums = self._sums  # They are replaced, never changed.
+        copy._pending = self._pending[:]
+        copy._room_bytes = self._room_bytes
+        return copy
+
     def dump(self) -> tuple[bytes, ...]:
         return tuple([_to_bytes(each) for each in self._update_sums()])
 

@@ -85,7 +85,7 @@ class HashTree:
 
     def dump(self) -> bytes:
         """Return the leaves in the machine's byte order, which LMDB's files also use."""
-        return self._hashes[FIRST_LEAF:].tobytes()
+        return memoryview(self._hashes)[FIRST_LEAF:].tobytes()
 
     def load(self, leaves: bytes) -> None:
         """Replace the content with the result of `dump`."""

@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.config import TableConfig
-from dynamo.merkle.forest import Forest
 from dynamo.model.keys import item_key
 from dynamo.repair.anti_entropy.trees import MerkleTrees
 from dynamo.ring.ring import Member, Ring
@@ -66,16 +65,15 @@ def test_the_trees_match_the_store(nodes, steps):
         trees.validate()
     finish(trees)
     trees.validate()
-    assert store.forest.layout(0) == trees.copies
+    assert store.forest.layout(0).tables == trees.copies
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_a_change_does_not_walk_the_other_tables(nodes, monkeypatch):
-    _, trees = build(range(1, 100), nodes)
+def test_partitions_with_the_same_tables_share_one_layout(nodes):
+    store, trees = build(range(1, 100), nodes)
     finish(trees)
-    changed, set_n = set(), Forest._set_n
-    monkeypatch.delattr(Forest, "layout")
-    monkeypatch.setattr(Forest, "_set_n", lambda *given: changed.add(given[2]) or set_n(*given))
     trees.set_tables(describe(range(2, 101), nodes))
     finish(trees)
-    assert changed == {1, 100}
+    layouts = [store.forest.layout(partition) for partition in range(PARTITIONS)]
+    assert layouts[0].tables == trees.copies
+    assert len(set(map(id, layouts))) == nodes

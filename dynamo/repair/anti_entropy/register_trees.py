@@ -6,9 +6,9 @@ Registers are stored under a prefix. Their trees, and the passes that compare th
 from collections.abc import Callable, Collection, Hashable
 
 from dynamo.config import TableConfig
-from dynamo.merkle.forest import Forest, Layout
+from dynamo.merkle.forest import Forest
 from dynamo.model.keys import is_register_key, item_of_register, register_key
-from dynamo.model.types import ItemKey, NodeId, PartitionId
+from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
 from dynamo.ports import Prefetcher, RecordStore
 from dynamo.repair.anti_entropy.trees import MerkleTrees
 from dynamo.ring.joint import Rings
@@ -32,7 +32,7 @@ class RegisterTrees(MerkleTrees):
         """Exclude the owners that a resize adds, which may still hold collected values."""
         return table.sides[0]
 
-    def list_copies(self, tables: tuple[TableConfig, ...]) -> Layout:
+    def list_copies(self, tables: tuple[TableConfig, ...]) -> dict[TableId, int]:
         return super().list_copies(tuple([table for table in tables if table.is_strong]))
 
 

@@ -10,13 +10,22 @@ Invariant: a built tree matches the store. While a partition is being scanned or
 or before the cursor update the result; later keys are left to the scan.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, Final, Protocol
 
 from dynamo.config import TableConfig
 from dynamo.due.index import DELETED_RECORD, DueIndex
 from dynamo.errors import CorruptData
-from dynamo.merkle.forest import Forest, Layout
+from dynamo.merkle.forest import Forest
+from dynamo.merkle.layout import (
+    NO_TABLES,
+    Layout,
+    amend_layout,
+    build_layout,
+    compare_layouts,
+    drop_unneeded_trees,
+)
 from dynamo.merkle.sketch import KeySketch
 from dynamo.merkle.tree import HashTree, leaf_of
 from dynamo.model.keys import (
@@ -88,29 +97,28 @@ class _Scan:
     """Collects the hashes of the tables that enter or leave one partition's trees."""
 
     def __init__(self, partition: PartitionId, before: Layout, after: Layout) -> None:
-        """Both layouts have only those tables, with 0 for one that is not hashed."""
-        self.partition, self.changes = partition, after
-        self.leaving = sorted([table for table, n in before.items() if n])
-        self.entering = sorted([table for table, n in after.items() if n])
-        self._factors: dict[TableId, list[int]] = {table: [before[table]] for table in self.leaving}
-        for table in self.entering:
-            self._factors.setdefault(table, []).append(after[table])
-        self._ranges = [table_bounds(partition, table) for table in sorted(self._factors)]
-        self.cursor, self.until = self._ranges[0][0], self._ranges[-1][1]
+        self.partition, self.layout = partition, after
+        self.change = compare_layouts(before, after)
+        self._first = self.cursor = table_bounds(partition, self.change.tables[0])[0]
+        self.until = table_bounds(partition, self.change.tables[-1])[1]
         self.found: dict[int, HashTree] = {}
 
     def has_passed(self, key: ItemKey) -> bool:
-        return self._ranges[0][0] < key <= self.cursor
+        return self._first < key <= self.cursor
 
     def add(self, key: ItemKey, delta: int) -> None:
-        for n in self._factors.get(table_of_key(key), []):
-            if n not in self.found:
-                self.found[n] = HashTree()
-            self.found[n].change_item(key, leaf_of(key), delta)
+        table = table_of_key(key)
+        for n in self.change.leaving.get(table, 0), self.change.entering.get(table, 0):
+            if n:
+                if n not in self.found:
+                    self.found[n] = HashTree()
+                self.found[n].change_item(key, leaf_of(key), delta)
 
     def advance(self, last: ItemKey) -> None:
         """Move the cursor to `last`, or further if that is in a table that stays as it is."""
-        self.cursor = next(max(last, first) for first, until in self._ranges if last < until)
+        tables = self.change.tables
+        table = tables[bisect_left(tables, table_of_key(last))]
+        self.cursor = max(last, table_bounds(self.partition, table)[0])
 
 
 class MerkleTrees:
@@ -143,15 +151,17 @@ class MerkleTrees:
         """The placement of each table."""
         factors = sorted({self.place(table) for table in tables})
         self._names = {(each, n): None for n in factors for each in ring.primaries_of(me, n)}
-        self._hashed: dict[PartitionId, set[int]] = {}
-        """The placements that are hashed in each partition."""
+        self._hashed: dict[PartitionId, tuple[int, ...]] = {}
+        """The placements that are hashed in each partition, in ascending order."""
         for n in factors:
             for each in {*ring.primaries_of(me, n), *(target or ring).primaries_of(me, n)}:
-                self._hashed.setdefault(each, set()).add(n)
+                self._hashed[each] = (*self._hashed.get(each, ()), n)
+        self._planned: dict[tuple[int, ...], Layout] = {}
+        """The layout that follows from each such list."""
         self._is_alone = ring.names == (me,) and target is None
         self._saves_scans = True
-        self._unbuilt: dict[PartitionId, set[TableId]] = {}
-        """The tables that have yet to enter or leave each partition's trees."""
+        self._unbuilt: dict[PartitionId, None] = {}
+        """The partitions in which tables have yet to enter or leave the trees."""
         self.forest.on_clear = self._schedule_scan
         self._scan: _Scan | None = None
         self._audit_first = self._audit_cursor = _NO_KEY
@@ -163,12 +173,7 @@ class MerkleTrees:
         self._last_record: bytes | None = None
         """The result of the last `get`, until the next write. It spares that write a read."""
         self.copies.update(self.list_copies(tables))
-        for partition in self.forest.partitions():
-            self._drop_unneeded_trees(partition)
-        for partition in sorted(self._hashed):
-            differing = self.forest.layout(partition).items() ^ self._plan_layout(partition).items()
-            if differing:
-                self._unbuilt[partition] = {table for table, _ in differing}
+        self._plan_scans(None)
 
     def get(self, key: ItemKey) -> bytes | None:
         try:
@@ -211,39 +216,52 @@ class MerkleTrees:
         """Return the placement whose owners compare a table."""
         return table.placement
 
-    def list_copies(self, tables: tuple[TableConfig, ...]) -> Layout:
+    def list_copies(self, tables: tuple[TableConfig, ...]) -> dict[TableId, int]:
         """Return the placement of each table that is hashed."""
         return {table.id: self.place(table) for table in tables}
 
     def set_tables(self, tables: tuple[TableConfig, ...]) -> None:
-        """Schedule the scans that make the trees cover these tables, whose N must have trees.
-
-        The work for each partition depends only on the tables that have changed.
-        """
+        """Schedule the scans that make the trees cover these tables, whose N must have trees."""
         copies = self.list_copies(tables)
-        changed = {table for table, _ in copies.items() ^ self.copies.items()}
-        old = changed.intersection(self.copies)
-        self.copies.clear()
-        self.copies.update(copies)
-        # Nobody waits for the trees of a single node, so a drop is not worth a checkpoint.
-        self._saves_scans = not self._is_alone or (self._saves_scans and bool(self._unbuilt))
-        oldest = {copies[table]: table for table in sorted(copies, reverse=True)}
-        unbuilt, self._unbuilt = self._unbuilt, {}
-        for partition in sorted(self._hashed if changed else unbuilt):
-            pending = unbuilt.get(partition, set())
-            examined = changed
-            if old and self._may_lose_tree(partition, old, oldest):
-                self._drop_unneeded_trees(partition)
-                examined = changed | pending
-            for table in examined:
-                if self._needs_scan(partition, table, table not in old and table in changed):
-                    pending.add(table)
-                else:
-                    pending.discard(table)
-            if pending:
-                self._unbuilt[partition] = pending
         self._scan = None
         self._audit_first = self._audit_cursor = _NO_KEY
+        # Nobody waits for the trees of a single node, so a drop is not worth a checkpoint.
+        self._saves_scans = not self._is_alone or (self._saves_scans and bool(self._unbuilt))
+        if copies == self.copies:
+            return
+        created = frozenset(copies.keys() - self.copies.keys())
+        self.copies.clear()
+        self.copies.update(copies)
+        self._planned = {}
+        # Only a peer could have sent records of a table before this node knew it.
+        self._plan_scans(created if self._is_alone else None)
+
+    def _plan_scans(self, empty: frozenset[TableId] | None) -> None:
+        """Apply the changes that take no scan, and list the partitions that need one.
+
+        `empty`, for a node without peers, has the tables that cannot have records.
+        """
+        forest = self.forest
+        steps: dict[tuple[Layout, Layout, bool], tuple[Layout, Layout, bool]] = {}
+        self._unbuilt = {}
+        for partition in sorted({*self._hashed, *forest.partitions()}):
+            before, planned = forest.layout(partition), self._plan_layout(partition)
+            if before is planned:
+                continue
+            case = before, planned, empty is not None and not forest.combined_root(partition)
+            if case not in steps:
+                kept = drop_unneeded_trees(before, planned)
+                known = kept if empty is None else _skip_scans(kept, planned, empty, case[2])
+                steps[case] = kept, known, bool(compare_layouts(known, planned).tables)
+            kept, known, needs_scan = steps[case]
+            if kept is not before:
+                forest.set_layout(partition, kept)
+            if known is not kept:
+                forest.set_layout(partition, known)
+            if needs_scan:
+                self._unbuilt[partition] = None
+        if not self._unbuilt and self._saves_scans:
+            forest.finish_scans()
 
     def tree(self, name: TreeName) -> HashTree | None:
         """Return a tree, or None if it is not owned or not built yet."""
@@ -253,11 +271,11 @@ class MerkleTrees:
 
     def list_hashed(self, partition: PartitionId) -> list[int]:
         """Return the placements with which this node owns a partition, or is about to."""
-        return sorted(self._hashed.get(partition, set()))
+        return list(self._hashed.get(partition, ()))
 
     def pack_leaves(self, name: TreeName) -> bytes:
         """Return the leaves of such a tree; empty for another one, or if it is not built yet."""
-        if name[0] in self._unbuilt or name[1] not in self._hashed.get(name[0], set()):
+        if name[0] in self._unbuilt or name[1] not in self._hashed.get(name[0], ()):
             return b""
         return self.forest.tree(name[0], name[1]).pack_leaves()
 
@@ -291,10 +309,8 @@ class MerkleTrees:
         while left > 0 and self._unbuilt:
             if self._scan is None:
                 partition = next(iter(self._unbuilt))
-                tables = self._unbuilt[partition]
-                before = {table: self.forest.find_n(partition, table) for table in tables}
-                after = {table: self._plan_n(partition, table) for table in tables}
-                self._scan = _Scan(partition, before, after)
+                before = self.forest.layout(partition)
+                self._scan = _Scan(partition, before, self._plan_layout(partition))
             if not self.prefetcher.load_range(self._scan.cursor, self._scan.until, ROWS_MAX):
                 return
             left -= SCAN_ROWS + self._continue_scan(self._scan, left)
@@ -333,52 +349,18 @@ class MerkleTrees:
             self.forest.tree(partition, n).sketch = sketch
 
     def _add_to_audit(self, key: ItemKey, delta: int) -> None:
-        if key > self._audit_first and key[:6] in self.forest.by_prefix:
+        if key > self._audit_first and self.forest.find_tree(key) is not None:
             self._audit_root ^= delta
             self._audit_sketches[self.copies[table_of_key(key)]].change(key, delta)
 
-    def _plan_n(self, partition: PartitionId, table: TableId) -> int:
-        n = self.copies.get(table, 0)
-        return n if n in self._hashed[partition] else 0
-
     def _plan_layout(self, partition: PartitionId) -> Layout:
-        hashed = self._hashed.get(partition, set())
-        return {table: n for table, n in self.copies.items() if n in hashed}
-
-    def _needs_scan(self, partition: PartitionId, table: TableId, is_new: bool) -> bool:
-        """Return whether a table must be scanned; apply its change if it has no hashes.
-
-        Only a peer could have sent records of a table before this node knew it.
-        """
-        before, after = self.forest.find_n(partition, table), self._plan_n(partition, table)
-        if before == after:
-            return False
-        if not self._is_alone:
-            return True
-        if is_new or not (after or self.forest.combined_root(partition)):
-            self.forest.set_n(partition, table, after)
-            return False
-        return True
-
-    def _may_lose_tree(
-        self, partition: PartitionId, leaving: set[TableId], staying: dict[int, TableId]
-    ) -> bool:
-        """Return False if each tree that a table leaves has the `staying` table of its N."""
-        for table in leaving:
-            n = self.forest.find_n(partition, table)
-            if n and (n not in staying or self.forest.find_n(partition, staying[n]) != n):
-                return True
-        return False
-
-    def _drop_unneeded_trees(self, partition: PartitionId) -> None:
-        """Remove the trees that keep none of their tables, which takes no scan."""
-        before, after = self.forest.layout(partition), self._plan_layout(partition)
-        if before.items() <= after.items():
-            return
-        kept = {n for table, n in before.items() if after.get(table) == n}
-        for table, n in before.items():
-            if n not in kept:
-                self.forest.set_n(partition, table, 0)
+        hashed = self._hashed.get(partition)
+        if hashed is None:
+            return NO_TABLES
+        if hashed not in self._planned:
+            tables = {table: n for table, n in self.copies.items() if n in hashed}
+            self._planned[hashed] = build_layout(tables)
+        return self._planned[hashed]
 
     def _continue_scan(self, scan: _Scan, rows_max: int) -> int:
         """Hash the next rows of a partition and return their number."""
@@ -392,19 +374,16 @@ class MerkleTrees:
         return len(rows)
 
     def _finish_scan(self, scan: _Scan) -> None:
-        partition, layout = scan.partition, scan.changes
+        partition, layout = scan.partition, scan.layout
         self._scan = None
-        if self.report_corruption(partition) and scan.leaving:
+        if self.report_corruption(partition) and scan.change.leaving:
             self.forest.clear(partition)  # the hash of a corrupt record cannot be removed
             return
         del self._unbuilt[partition]
         if scan.found:
             self.forest.apply_scan(partition, layout, scan.found)
-            return
-        for table in scan.leaving:
-            self.forest.set_n(partition, table, 0)
-        for table in scan.entering:
-            self.forest.set_n(partition, table, layout[table])
+        else:
+            self.forest.set_layout(partition, layout)
 
     def report_corruption(self, partition: PartitionId) -> bool:
         """Check for corrupt records, which scans skip silently."""
@@ -495,7 +474,7 @@ class MerkleTrees:
     def _read_if_hashed(self, key: ItemKey) -> bool:
         """Load `_last_record`. Return False if no tree or scan has its hash, or it is corrupt."""
         self._last_key, scan = _NO_KEY, self._scan
-        if key[:6] not in self.forest.by_prefix and (scan is None or not scan.has_passed(key)):
+        if self.forest.find_tree(key) is None and (scan is None or not scan.has_passed(key)):
             return False
         try:
             self._last_record = self._store.get(key)
@@ -513,12 +492,25 @@ class MerkleTrees:
         """Restart all work on a partition whose trees were cleared."""
         self.absences.forget(partition)
         self.on_rescan(partition)
-        if layout := self._plan_layout(partition):
-            self._unbuilt[partition], self._saves_scans = set(layout), True
+        if self._plan_layout(partition).tables:
+            self._unbuilt[partition] = None
+            self._saves_scans = True
+        else:
+            self._unbuilt.pop(partition, None)
         if self._scan is not None and self._scan.partition == partition:
             self._scan = None
         if self._audit_first == partition_bounds(partition)[0]:
             self._audit_first = self._audit_cursor = _NO_KEY
+
+
+def _skip_scans(
+    layout: Layout, planned: Layout, empty: frozenset[TableId], is_blank: bool
+) -> Layout:
+    """Add the `empty` tables and, if the trees are blank, remove those that only leave."""
+    change = compare_layouts(layout, planned)
+    added = [(table, n) for table, n in change.entering.items() if table in empty]
+    removed = [(table, 0) for table in change.leaving if is_blank and table not in change.entering]
+    return amend_layout(layout, (*added, *removed))
 
 
 class MerkleStore(MerkleTrees):

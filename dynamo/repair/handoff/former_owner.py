@@ -35,6 +35,7 @@ from dynamo.records.codec import DIGEST_BYTES
 from dynamo.repair.anti_entropy.trees import MerkleStore
 from dynamo.repair.recovery.boot import FORGOT
 from dynamo.ring.joint import Rings
+from dynamo.ring.unowned import RangeSearch, TableRange, UnownedTables
 
 PAGE_ROWS_MAX = 64
 """Records per page. Raising it finishes sooner, in longer steps."""
@@ -46,9 +47,7 @@ RETRY_MS = 1000.0
 """Delay after a refusal or timeout, or while an owner is unreachable."""
 RESPONSE_TIMEOUT_MS = 5000.0
 RANGES_AT_ONCE = 16
-"""Empty key ranges checked per step."""
-
-TableRange = tuple[PartitionId, TableId]
+"""Seeks per step."""
 
 
 class FormerOwnerHandoff(Exchanges, PacedComponent):
@@ -66,9 +65,9 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         forget: Callable[[PartitionId], None],
         nearest: Callable[[TableId], Placement] = lambda _: 0,
     ) -> None:
-        """`tag` is that of the ids from `next_id`. Passes repeat every `interval_ms` to catch late
-        writes from the previous ring. `forget` is called before a partition's records are deleted.
-        `nearest` returns the owners that get a table's records; 0 for all.
+        """`tag` is that of the ids from `next_id`. After `interval_ms`, a late write from the
+        previous ring causes another pass. `forget` is called before a partition's records are
+        deleted. `nearest` returns the owners that get a table's records; 0 for all.
         """
         super().__init__()
         self.tag = tag
@@ -77,9 +76,7 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         self._forget, self._nearest = forget, nearest
         self._idle = rings.never_changed or (rings.target is not None and not rings.removes(me))
         self._has_passed = False
-        self._ranges = [] if self._idle else self._unowned_ranges()
-        self._remaining = list(self._ranges)
-        """Ranges left in this pass, as a stack."""
+        self._search: RangeSearch | None = None
         self._up: set[NodeId] = set()
         self._found_ms: float | None = None
         """When this pass first found a record."""
@@ -89,9 +86,11 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         return self._idle or self._has_passed
 
     def owed(self) -> int:
-        """Return the number of ranges that a node of a leaving region has yet to hand off."""
-        is_done = self._has_passed or not self._rings.removes(self._me)
-        return 0 if is_done else len(self._remaining)
+        """Return the number of partitions that a node of a leaving region has yet to hand off."""
+        if self._has_passed or not self._rings.removes(self._me):
+            return 0
+        search = self._search
+        return max(search.count_partitions_left(), 1) if search else self._rings.ring.partitions
 
     def advance(self, up: set[NodeId], now_ms: float) -> list[Decision]:
         self._up = up
@@ -106,27 +105,38 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         lag_ms = 0 if self._found_ms is None else int(now_ms - self._found_ms)
         return {"former_owner_lag_ms": lag_ms}
 
-    def _unowned_ranges(self) -> list[TableRange]:
-        """Return the (partition, table) pairs that this node does not own, last first."""
-        return [
-            (PartitionId(partition), table)
-            for partition in reversed(range(self._rings.ring.partitions))
-            for table, n in sorted(self._trees.copies.items())
-            if self._me not in self._rings.owners(PartitionId(partition), n)
-        ]
-
     def _repeat_passes(self) -> Task:
+        trees = self._trees
         while True:
-            while remaining := self._remaining:
-                if (yield from self._hand_off_range(*remaining[-1])):
-                    self._drop_corrupt(remaining.pop())
-                    if remaining and not len(remaining) % RANGES_AT_ONCE:
-                        yield Pause(PAUSE_MS)
-                else:
-                    remaining.insert(0, remaining.pop())
-                    yield Pause(RETRY_MS)
-            self._has_passed, self._found_ms, self._remaining = True, None, list(self._ranges)
+            # Once the trees are built, they hash only what this node owns.
+            passed_writes = None if trees.unbuilt_count() else trees.forest.unhashed_writes
+            while not (yield from self._run_pass()):
+                pass
+            self._has_passed, self._found_ms = True, None
             yield Pause(self._interval_ms)
+            while trees.forest.unhashed_writes == passed_writes:
+                yield Pause(self._interval_ms)
+
+    def _run_pass(self) -> Steps[bool]:
+        """Return whether every range was handed off. One that fails does not block the others."""
+        trees, partitions = self._trees, range(self._rings.ring.partitions)
+        unowned = UnownedTables(self._me, self._rings, trees.copies)
+        search = self._search = RangeSearch(trees, partitions, unowned.list_in)
+        is_complete, seeks = True, 0
+        while search.count_partitions_left():
+            if not trees.prefetcher.load_key_range(*search.find_bounds(), 1):
+                yield Pause(PREFETCH_RETRY_MS)
+                continue
+            if found := search.seek():
+                if (yield from self._hand_off_range(*found)):
+                    self._drop_corrupt(found)
+                else:
+                    is_complete = False
+                    yield Pause(RETRY_MS)
+            seeks += 1
+            if not seeks % RANGES_AT_ONCE:
+                yield Pause(PAUSE_MS)
+        return is_complete
 
     def _hand_off_range(self, partition: PartitionId, table: TableId) -> Steps[bool]:
         """Return False if an owner is unreachable, refuses a request or is silent."""

@@ -74,7 +74,7 @@ def find_stale_trees(store: RecordStore) -> set[PartitionId]:
     """Return the partitions whose Merkle trees differ from the hashes of their records."""
     stale: set[PartitionId] = set()
     for partition in store.forest.partitions():
-        layout = store.forest.layout(partition)
+        layout = store.forest.layout(partition).tables
         fresh = {n: HashTree() for n in layout.values()}
         for key, record in store.scan(*partition_bounds(partition), 1 << 30):
             if n := layout.get(table_of_key(key)):
@@ -84,7 +84,7 @@ def find_stale_trees(store: RecordStore) -> set[PartitionId]:
             if (tree.dump(), tree.sketch.dump()) != (kept.dump(), kept.sketch.dump()):
                 stale.add(partition)
     for partition in store.register_forest.partitions():
-        layout, root = store.register_forest.layout(partition), 0
+        layout, root = store.register_forest.layout(partition).tables, 0
         for key, record in store.scan(*register_bounds(partition), 1 << 30):
             if table_of_key(item := item_of_register(key)) in layout:
                 root ^= hash_register(item, record)

@@ -261,7 +261,7 @@ def test_the_cleanup_of_moved_registers_reports_its_lag_until_it_ends() -> None:
     while (now_ms := cleanup.deadline()) is not None:
         cleanup.advance(UP, now_ms)
         lags_ms.append(cleanup.status(now_ms)["former_register_lag_ms"])
-    assert 2000 <= max(lags_ms) < 2200
+    assert max(lags_ms) == 99 * 20  # the hundredth batch
     assert lags_ms[-1] == 0
     assert not store.scan(ItemKey(b""), ItemKey(b"\xff" * 8), 1)
 

@@ -8,6 +8,7 @@ import msgpack
 import pytest
 from real_store import OPTIONS, PACKED, RealStore
 
+from dynamo.merkle.layout import build_layout
 from dynamo.merkle.tree import leaf_of
 from dynamo.model.keys import item_key, register_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
@@ -131,7 +132,7 @@ def test_the_history_of_a_dropped_table_is_erased_too(store: RealStore) -> None:
 
 def test_a_wrong_sketch_keeps_no_key(store: RealStore) -> None:
     key, forest = item_key(PartitionId(1), MOVED, CANARY, b""), store.engine.forest
-    forest.set_n(PartitionId(1), AFTER, 3)
+    forest.set_layout(PartitionId(1), build_layout({AFTER: 3}))
     forest.tree(PartitionId(1), 3).change_item(key, leaf_of(key), 1)
 
     def read_sketches() -> bytes:

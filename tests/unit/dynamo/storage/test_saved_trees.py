@@ -8,6 +8,7 @@ from plugins.compiled_build import patches_core
 
 from dynamo.config import TableConfig
 from dynamo.merkle import forest
+from dynamo.merkle.layout import build_layout
 from dynamo.merkle.tree import leaf_of
 from dynamo.model.keys import item_key, partition_bounds, table_of_key
 from dynamo.model.types import ItemKey, NodeId, PartitionId, TableId
@@ -199,7 +200,7 @@ def test_replay_keeps_the_writes_of_a_key_on_each_side_of_a_layout_change() -> N
     written, replayed = forest.Forest(on_logged=lambda: None), forest.Forest()
     for deltas in ((1, 2), (4, 8)):
         written.clear(partition)
-        written.set_n(partition, table, 3)
+        written.set_layout(partition, build_layout({table: 3}))
         for delta in deltas:
             written.change(key, delta)
     replayed.replay(written.take_journal(), [key])
@@ -210,14 +211,9 @@ def test_replay_keeps_the_writes_of_a_key_on_each_side_of_a_layout_change() -> N
 def test_trees_of_format_1_are_kept_and_the_audit_adds_their_sketches(
     history: TreeHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    copy = forest.Forest._copy_partitions
     with monkeypatch.context() as patch:
         patch.setattr(forest, "_FORMAT", 1)
-        patch.setattr(
-            forest.Forest,
-            "_copy_partitions",
-            lambda self: [(*each[:2], [tree[:2] for tree in each[2]]) for each in copy(self)],
-        )
+        patch.setattr(forest, "_dump_tree", lambda tree: tree[:2])
         history.put()
         history.store.checkpoint()
     history.kill()
