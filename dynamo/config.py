@@ -48,6 +48,7 @@ __all__ = [
     "N_LIMIT",
     "PRESETS",
     "STRONG_IS_GLOBAL",
+    "SUPPORTED_PARTITIONS",
     "ClusterConfig",
     "CodecName",
     "Compression",
@@ -76,7 +77,11 @@ LOCAL_ID = "local"
 """A placeholder cluster id, which `dynamo-node` replaces with a random one."""
 
 NODES_MAX = 100
-"""The largest built-in cluster: its three port ranges are 100 apart."""
+"""The most nodes with which a cluster is founded, or to which it grows. The built-in cluster's
+three port ranges are that far apart."""
+
+SUPPORTED_PARTITIONS = 4096
+"""The most partitions of a new cluster. Each ring change takes time in proportion to them."""
 
 PARTITIONS_MAX = 1 << 16
 """Item keys hold a partition in two bytes."""

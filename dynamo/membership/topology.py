@@ -19,7 +19,7 @@ A table command in a joint epoch leads to another joint epoch. It is a *continua
 made so far stay valid (design/membership.md#tables-during-a-ring-change).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -61,6 +61,7 @@ _EXTENSION_TYPES: dict[object, list[type]] = {
     DEPARTURE_FORMAT: [bool, list, list, Schema, int, list, list],
 }
 """Types of the fields after `addresses`, by format version. Older formats remain readable."""
+_NO_RING = msgpack.packb(None)
 _SCHEMA_INDEX = 9
 """The position of the schema among the encoded fields."""
 FORCED_STEP = 1000
@@ -213,14 +214,15 @@ class Topology(NamedTuple):
     def decoded(data: bytes) -> Topology:
         """Decode untrusted bytes. Raises InvalidRequest."""
         try:
-            version, ring, target, voters, change, addresses, *extensions = _unpack_fields(data)
+            fields = split_array(data)
+            version, ring, target, voters, change, addresses, *extensions = _unpack_fields(fields)
             if [*map(type, extensions)] != _EXTENSION_TYPES.get(version) or not isinstance(
                 change, str
             ):
                 raise InvalidRequest(f"topology format {version!r} is unknown")
             topology = Topology(
-                Ring.from_value(ring),
-                None if target is None else Ring.from_value(target),
+                Ring.unpack(ring),
+                None if target == _NO_RING else Ring.unpack(target),
                 tuple(_decode_voter(*voter) for voter in voters),
                 change,
                 tuple((NodeId(node), str(host), int(port)) for node, host, port in addresses),
@@ -233,7 +235,7 @@ class Topology(NamedTuple):
                 extensions[4] if len(extensions) > 4 else 0,
                 tuple(NodeId(str(node)) for nodes in extensions[5:6] for node in nodes),
                 tuple(str(name) for names in extensions[6:7] for name in names),
-                _unpack_history(data),
+                _unpack_history(fields),
             )
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise InvalidRequest(f"malformed topology: {error}") from error
@@ -260,10 +262,9 @@ class Topology(NamedTuple):
 
 @lru_cache(maxsize=16)  # encoded again for every vote and catch-up message
 def _encode(topology: Topology) -> bytes:
-    target = None if topology.target is None else topology.target.as_value()
     fields = (
-        topology.ring.as_value(),
-        target,
+        topology.ring,
+        topology.target,
         topology.voters,
         topology.change,
         topology.addresses,
@@ -277,26 +278,30 @@ def _encode(topology: Topology) -> bytes:
         value = (RESIZE_FORMAT, *fields, *extensions, topology.revision)
     elif topology.revision:
         value = (REVISION_FORMAT, *fields, *extensions, topology.revision)
-    return join_array(
-        [
-            each.pack(topology.history) if isinstance(each, Schema) else msgpack.packb(each)
-            for each in value
-        ]
-    )
+
+    def pack(field: object) -> bytes:
+        if isinstance(field, Schema):
+            return field.pack(topology.history)
+        return field.pack() if isinstance(field, Ring) else msgpack.packb(field)
+
+    return join_array([pack(field) for field in value])
 
 
-def _unpack_history(data: bytes) -> RingHistory | None:
-    for schema in split_array(data)[_SCHEMA_INDEX : _SCHEMA_INDEX + 1]:
+def _unpack_history(fields: list[bytes]) -> RingHistory | None:
+    for schema in fields[_SCHEMA_INDEX : _SCHEMA_INDEX + 1]:
         for field in split_array(schema)[SCHEMA_FIELDS : SCHEMA_FIELDS + 1]:
             return RingHistory.from_value(msgpack.unpackb(field))
     return None
 
 
-def _unpack_fields(data: bytes) -> list[Any]:
-    return [
-        Schema.unpack(field) if index == _SCHEMA_INDEX else msgpack.unpackb(field)
-        for index, field in enumerate(split_array(data))
-    ]
+def _unpack_fields(fields: list[bytes]) -> list[Any]:
+    """The two rings stay packed."""
+    unpackers: dict[int, Callable[[bytes], Any]] = {
+        1: bytes,
+        2: bytes,
+        _SCHEMA_INDEX: Schema.unpack,
+    }
+    return [unpackers.get(index, msgpack.unpackb)(field) for index, field in enumerate(fields)]
 
 
 def initial_topology(ring: Ring) -> Topology:

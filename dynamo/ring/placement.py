@@ -13,7 +13,7 @@ inputs give the same plan on every machine, and replanning with the same members
 The replicas are placed on whole nodes first, and then divided among their workers (`workers`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import mmh3
@@ -40,6 +40,10 @@ class Plan(NamedTuple):
     """moved[k - 1]: the slots of prefix k that get a new owner; all 0 for a first ring."""
     unsatisfied: tuple[str, ...]
     """One warning per placement goal that was not met."""
+
+
+Planner = Callable[[Sequence[Member], int, int, Ring | None], Plan]
+"""`plan`, or a function that has it run elsewhere."""
 
 
 def plan(members: Sequence[Member], partitions: int, n: int, previous: Ring | None = None) -> Plan:

@@ -139,6 +139,8 @@ class _PrefixFlow:
         beyond = self._costs.spread if any(child.lo for child in group.children) else 0
         bounded: dict[NodeId, tuple[FailureDomain, list[NodeId]]] = {}
         for child in group.children:
+            if not child.lo and len(child.nodes) <= child.hi:  # as is a host with one node
+                continue
             inside = [node for node in candidates if node in child.nodes]
             if child.lo > 0 or len(inside) > child.hi:
                 bounded.update((node, (child, inside)) for node in inside)

@@ -7,7 +7,7 @@ from dynamo.config import ClusterConfig
 from dynamo.model.effective_tables import find_placement
 from dynamo.model.placements import count_in, unite
 from dynamo.model.schema import founding_schema
-from dynamo.ring.placement import Plan, plan
+from dynamo.ring.placement import Plan, Planner, plan
 from dynamo.ring.ring import Member, Region, Ring
 
 EXPECTED_N = 3
@@ -19,6 +19,7 @@ def plan_regions(
     regions: Sequence[Region],
     partitions: int,
     previous: Ring | None = None,
+    planner: Planner = plan,
 ) -> Plan:
     """Place the replicas of each region among its members.
 
@@ -41,7 +42,7 @@ def plan_regions(
             rings.append(before[name])
             continue
         n = n_max or min(EXPECTED_N, len(inside[name])) or 1
-        planned = plan(inside[name], partitions, n, before.get(name))
+        planned = planner(inside[name], partitions, n, before.get(name))
         rings.append(planned.ring)
         unsatisfied += [f"{name}: {warning}" for warning in planned.unsatisfied]
     ring = Ring(

@@ -20,7 +20,10 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import NamedTuple
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+import msgspec
 
 from dynamo.errors import InvalidRequest
 from dynamo.model.placements import REGIONS_MAX, Placement, build_placement, count_in, intersect
@@ -28,6 +31,7 @@ from dynamo.model.table_config import N_LIMIT
 from dynamo.model.types import NodeId, PartitionId
 from dynamo.model.workers import count_nodes, has_workers, name_worker, node_of
 from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
+from dynamo.util.packed_arrays import split_array
 
 FORMAT_VERSION = 1
 """The first field of a serialized ring."""
@@ -38,6 +42,7 @@ PLACEMENTS_CACHED_MAX = 256
 """Placements whose preference lists a ring keeps; the others are sliced again."""
 
 _Lists = tuple[tuple[NodeId, ...], ...]
+_OWNERS_FIELD = 5
 
 MEMBERS_MAX = 1024
 """Bounds the size of the ring that nodes and clients exchange."""
@@ -144,13 +149,13 @@ class Ring:
         at = {region.name: at for at, region in enumerate(self.regions)}[name]
         region, span = self.regions[at], self._list_spans()[at]
         members = tuple([each for each in self.members if each.node in region.members])
-        owners = tuple([nodes[span.start : span.end] for nodes in self.owners])
+        owners = _cut_owners(self.owners, span.start, span.end)
         return Ring(self.epoch, self.partitions, members, owners, region.n_max or 1)
 
     def preference_list(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """The primaries of a partition for an N or a placement; fewer if holders are fewer."""
         lists = self._primaries.get(n)
-        return (self._slice_primaries(n) if lists is None else lists)[partition]
+        return (self.list_primaries(n) if lists is None else lists)[partition]
 
     def fallbacks(self, partition: PartitionId, n: Placement) -> tuple[NodeId, ...]:
         """Return the non-primaries of the placement's regions, in fallback order."""
@@ -168,7 +173,7 @@ class Ring:
 
     def primaries_of(self, node: NodeId, n: Placement) -> tuple[PartitionId, ...]:
         """The partitions of which `node` is a primary for an N or a placement, ascending."""
-        lists = enumerate(self._slice_primaries(n))
+        lists = enumerate(self.list_primaries(n))
         return tuple([PartitionId(partition) for partition, owners in lists if node in owners])
 
     def at(self, epoch: int, n_max: Placement | None = None) -> Ring:
@@ -181,10 +186,10 @@ class Ring:
 
     def gains(self, before: Ring, n: Placement) -> tuple[Move, ...]:
         """Return the replicas of a placement that are new since `before` and need a transfer."""
-        old = before._slice_primaries(intersect(n, before.widest))
+        old = before.list_primaries(intersect(n, before.widest))
         return tuple(
             Move(PartitionId(partition), node)
-            for partition, (was, now) in enumerate(zip(old, self._slice_primaries(n), strict=True))
+            for partition, (was, now) in enumerate(zip(old, self.list_primaries(n), strict=True))
             for node in now
             if node not in was
         )
@@ -201,7 +206,8 @@ class Ring:
             )
         return tuple(spans)
 
-    def _slice_primaries(self, n: Placement) -> _Lists:
+    def list_primaries(self, n: Placement) -> _Lists:
+        """Return the preference list of every partition."""
         lists = self._primaries.get(n)
         if lists is None:
             places = [
@@ -209,7 +215,10 @@ class Ring:
                 for slot, start, _, holders in self._list_spans()
                 for at in range(start, start + min(count_in(n, slot), holders))
             ]
-            lists = tuple([tuple([nodes[at] for at in places]) for nodes in self.owners])
+            if places == list(range(len(places))):
+                lists = tuple(map(itemgetter(slice(len(places))), self.owners))
+            else:
+                lists = tuple([tuple([nodes[at] for at in places]) for nodes in self.owners])
             if len(self._primaries) >= PLACEMENTS_CACHED_MAX:
                 self._primaries.clear()
             self._primaries[n] = lists
@@ -224,12 +233,25 @@ class Ring:
         """
         index_of = {member.node: index for index, member in enumerate(self.members)}
         members = tuple((*member[:3], float(member.weight)) for member in self.members)
-        owners = tuple([tuple([index_of[node] for node in nodes]) for nodes in self.owners])
+        owners = _index_owners(self.names, self.owners)
         fields = self.epoch, self.partitions, self.n_max, members, owners
         if not self.regions:
             return (FORMAT_VERSION, *fields)
         regions = [(*each[:3], tuple([index_of[n] for n in each.members])) for each in self.regions]
         return (REGIONS_FORMAT, *fields, tuple(regions))
+
+    def pack(self) -> bytes:
+        """Return `as_value` as msgpack."""
+        return msgspec.msgpack.encode(self.as_value())
+
+    @staticmethod
+    def unpack(data: bytes) -> Ring:
+        """Parse the result of `pack`. Raises InvalidRequest, ValueError."""
+        fields = [
+            _unpack_owners(each) if at == _OWNERS_FIELD else msgspec.msgpack.decode(each)
+            for at, each in enumerate(split_array(data))
+        ]
+        return Ring.from_value(fields)
 
     @staticmethod
     def from_value(value: object) -> Ring:
@@ -322,8 +344,30 @@ def _parse_members(value: object) -> tuple[Member, ...]:
     return tuple(members)
 
 
-# These two are cached because each table change is a new ring with the same owners, which every
-# node and client builds several times while it serves requests.
+# These are cached because most epochs have a new ring with the same owners, which every node and
+# client builds, encodes and decodes several times while it serves requests.
+@lru_cache(maxsize=2)
+def _index_owners(names: tuple[NodeId, ...], lists: _Lists) -> tuple[tuple[int, ...], ...]:
+    index_of = {name: index for index, name in enumerate(names)}
+    return tuple([_look_up(nodes, index_of) for nodes in lists])
+
+
+@lru_cache(maxsize=2)
+def _unpack_owners(data: bytes) -> tuple[tuple[int, ...], ...]:
+    return msgspec.msgpack.decode(data, type=tuple[tuple[int, ...], ...])
+
+
+@lru_cache(maxsize=2)
+def _name_owners(names: tuple[NodeId, ...], lists: tuple[tuple[Any, ...], ...]) -> _Lists:
+    name_of = dict(enumerate(names))
+    return tuple([_look_up(indexes, name_of) for indexes in lists])
+
+
+@lru_cache(maxsize=2 * REGIONS_MAX)
+def _cut_owners(lists: _Lists, start: int, end: int) -> _Lists:
+    return tuple([nodes[start:end] for nodes in lists])
+
+
 @lru_cache(maxsize=4)
 def _share_primaries(lists: _Lists, spans: tuple[_Span, ...]) -> dict[Placement, _Lists]:
     return {}
@@ -336,15 +380,14 @@ def _check_owners(members: tuple[Member, ...], lists: _Lists) -> None:
     holders = len(members) - len(drained)
     nodes = count_nodes(everyone - drained) if has_workers(everyone) else 0
     for partition, owners in enumerate(lists):
-        complete = len(owners) == len(everyone) and everyone.issuperset(owners)
-        where = f"partition {partition}"
-        _require(
-            complete and len(frozenset(owners)) == len(owners),
-            f"{where} does not list every member once",
-        )
-        holding = drained.isdisjoint(owners[:holders])
-        _require(holding, f"{where} has a member of weight 0 before one that holds data")
-        _require(count_nodes(owners[:nodes]) == nodes, f"{where} has two replicas on one node")
+        if len(owners) != len(everyone) or everyone.difference(owners):
+            raise InvalidRequest(f"partition {partition} does not list every member once")
+        if drained and not drained.isdisjoint(owners[:holders]):
+            raise InvalidRequest(
+                f"partition {partition} has a member of weight 0 before one that holds data"
+            )
+        if nodes and count_nodes(owners[:nodes]) != nodes:
+            raise InvalidRequest(f"partition {partition} has two replicas on one node")
 
 
 def _check_regions(ring: Ring) -> None:
@@ -373,25 +416,35 @@ def _parse_regions(value: object, members: tuple[Member, ...]) -> tuple[Region, 
     for entry in value:
         match entry:
             case [str(name), int(slot), int(n_max), indexes]:
-                regions.append(Region(name, slot, n_max, _parse_owners([indexes], members)[0]))
+                nodes = _parse_owners([indexes], members, is_cached=False)[0]
+                regions.append(Region(name, slot, n_max, nodes))
             case _:
                 raise InvalidRequest("a region must be a list of name, slot, n_max and members")
     return tuple(regions)
 
 
-def _parse_owners(value: object, members: tuple[Member, ...]) -> tuple[tuple[NodeId, ...], ...]:
+def _parse_owners(
+    value: object, members: tuple[Member, ...], *, is_cached: bool = True
+) -> tuple[tuple[NodeId, ...], ...]:
     """Parse untrusted owner lists."""
     _require(isinstance(value, list | tuple), "the ring's owners are not a list")
     assert isinstance(value, list | tuple)
-    names = {index: member.node for index, member in enumerate(members)}
-    owners: list[tuple[NodeId, ...]] = []
-    for entry in value:
-        _require(isinstance(entry, list | tuple), "an owner list is not a list")
-        try:
-            owners.append(tuple([names[index] for index in entry]))
-        except KeyError, TypeError:
-            raise InvalidRequest("an owner list names an unknown member") from None
-    return tuple(owners)
+    are_lists = {list, tuple}.issuperset(map(type, value))
+    _require(are_lists, "an owner list is not a list")
+    names = tuple([member.node for member in members])
+    try:
+        return (_name_owners if is_cached else _name_owners.__wrapped__)(
+            names, tuple(map(tuple, value))
+        )
+    except KeyError, TypeError:
+        raise InvalidRequest("an owner list names an unknown member") from None
+
+
+def _look_up(keys: tuple[Any, ...], values: dict[Any, Any]) -> tuple[Any, ...]:
+    if len(keys) < 2:
+        return tuple([values[key] for key in keys])
+    found: tuple[Any, ...] = itemgetter(*keys)(values)
+    return found
 
 
 def _partitions_error(partitions: int) -> str:

@@ -8,10 +8,12 @@ See design/membership.md#availability-during-a-change.
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from itertools import chain
+from operator import ne
 from typing import NamedTuple
 
 from dynamo.model.placements import Placement
-from dynamo.model.types import NodeId, PartitionId
+from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
 from dynamo.ring.ring import Ring
 
@@ -57,12 +59,11 @@ class TableMove(NamedTuple):
 
 def count_moves(old: Ring, n: Placement, new: Ring, n_after: Placement) -> TableMove:
     """Compare a table's owners before and after a change."""
-    move = TableMove(Counter(), Counter(), Counter())
-    for partition in map(PartitionId, range(old.partitions)):
-        before, after = old.preference_list(partition, n), new.preference_list(partition, n_after)
-        move.holds.update(before)
-        move.takes.update(node for node in after if node not in before)
-        move.gives.update(node for node in before if node not in after)
+    lists = old.list_primaries(n)
+    move = TableMove(Counter(chain.from_iterable(lists)), Counter(), Counter())
+    pairs = [pair for pair in zip(lists, new.list_primaries(n_after), strict=True) if ne(*pair)]
+    move.takes.update([node for before, after in pairs for node in after if node not in before])
+    move.gives.update([node for before, after in pairs for node in before if node not in after])
     return move
 
 

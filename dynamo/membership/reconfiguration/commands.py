@@ -55,6 +55,7 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.system_tables import SHARED
 from dynamo.model.transactional_regions import is_for_jobs
 from dynamo.model.types import NodeId
+from dynamo.ring.placement import Planner, plan
 
 
 class CommandContext(NamedTuple):
@@ -81,6 +82,7 @@ class CommandContext(NamedTuple):
     """The members that have been unreachable since before the change under way."""
     wiped: AbstractSet[NodeId] = frozenset()
     """The members that have reported a lost disk during it."""
+    planner: Planner = plan
 
     def protect_copies(self, planned: Topology) -> tuple[Topology, list[LastCopy]]:
         """See `holders.protect_copies`."""
@@ -185,12 +187,14 @@ def _plan_membership(command: MemberCommand, context: CommandContext) -> Topolog
         return undone
     if isinstance(command, ForceChange):
         up = {context.me.node, *context.up}
-        return plan_force(command, topology, change, context.me, up, context.rewinder).topology
+        return plan_force(
+            command, topology, change, context.me, up, context.rewinder, context.planner
+        ).topology
     if topology.is_resizing and not is_cancel:
         topology, change = _interrupt_resize(topology), None
     down = {*topology.members}.difference(context.up, [context.me.node])
     planned = plan_member_command(
-        command, topology, change, context.addresses, down, context.candidates
+        command, topology, change, context.addresses, down, context.candidates, context.planner
     )
     if planned is topology:
         return context.topology
@@ -242,7 +246,8 @@ def _plan_regions(command: RegionCommand, context: CommandContext) -> Topology:
         )
     if topology.is_resizing:
         topology = _interrupt_resize(topology)
-    return plan_region_command(command, topology, context.addresses, frozenset({me, *context.up}))
+    reachable = frozenset({me, *context.up})
+    return plan_region_command(command, topology, context.addresses, reachable, context.planner)
 
 
 def _clear_region(command: RegionCommand, context: CommandContext) -> Postponed | None:

@@ -48,6 +48,7 @@ from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import node_of
+from dynamo.ring import placement
 from dynamo.ring.joint import leaving
 from dynamo.ring.ring import Move
 
@@ -66,13 +67,14 @@ def plan_force(
     proposer: Voter,
     up: Collection[NodeId],
     rewinder: Rewinder,
+    planner: placement.Planner = placement.plan,
 ) -> ForcePlan:
     """Return the epoch to adopt. `up` are the reachable members. Raises InvalidRequest."""
     lost, incomplete = _find_members(command, topology)
     if command.down is not None:
         up = {*topology.members}.difference(command.down)
     if change is not None and topology.is_changing_ring:
-        forcing = _Forcing(change, proposer, {*up}, {*incomplete})
+        forcing = _Forcing(change, proposer, {*up}, {*incomplete}, planner)
         lost = lost or forcing.choose_lost()
         forced = forcing.plan(lost)
     elif change is not None:
@@ -93,6 +95,7 @@ class _Forcing(NamedTuple):
     proposer: Voter
     up: AbstractSet[NodeId]
     incomplete: AbstractSet[NodeId]
+    planner: placement.Planner
 
     def choose_lost(self) -> frozenset[NodeId]:
         """Return the members to give up for a command that names none. Raises InvalidRequest."""
@@ -161,7 +164,9 @@ class _Forcing(NamedTuple):
         would_shrink = successors and successors <= workers and self.up & {*leaving(ring, target)}
         if workers.isdisjoint(self.up) and ring.slots == target.slots and not would_shrink:
             with suppress(InvalidRequest):  # Too few nodes would remain.
-                if (reduced := plan_change(Target(kept), ring, target).target) != ring:
+                if (
+                    reduced := plan_change(Target(kept), ring, target, self.planner).target
+                ) != ring:
                     after = retarget_change(topology, reduced, describe_difference(ring, reduced))
                     return with_pending(after, after.epoch, is_pending=topology.is_pending)
         return None

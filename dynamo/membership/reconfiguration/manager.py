@@ -79,6 +79,7 @@ from dynamo.ports import RecordStore
 from dynamo.protocol import (
     PROTOCOL_MAX,
 )
+from dynamo.ring import placement
 from dynamo.ring.history import RingHistory
 
 REPORT_MS = 100.0
@@ -96,6 +97,10 @@ UNREACHABLE_EPOCH = 1 << 62
 """As the barrier, it has every request checked."""
 
 Addresses = dict[NodeId, tuple[str, int]]
+
+
+class StillPlanning(Exception):
+    """Raised by a planner that delivers the command again once it has the plan."""
 
 
 class ReconfigurationManager(Component):
@@ -164,6 +169,10 @@ class ReconfigurationManager(Component):
         self.admit: Callable[[Source, AdminRequest, Topology], bool] = lambda *_: True
         """The runtime's check of a planned command, which raises as planning does. After False, the
         runtime delivers the command again later."""
+        self.find_planner: Callable[[Source, AdminRequest], placement.Planner] = lambda *_: (
+            placement.plan
+        )
+        """The runtime replaces it, to plan a command's rings outside its event loop."""
         self.unresponsive: frozenset[NodeId] = frozenset()
         """The nodes that did not answer the check of the command last admitted."""
         self.awaited_witnesses: Collection[NodeId] = ()
@@ -611,6 +620,7 @@ class ReconfigurationManager(Component):
                 is_gathering=self._candidates.is_gathering(now_ms),
                 never_present=self._never_present,
                 wiped=self._wiped,
+                planner=self.find_planner(source, message),
             )
             plan = plan_command(command, message.epoch, context)
             if plan is self.topology:
@@ -618,6 +628,8 @@ class ReconfigurationManager(Component):
                 return [Send(source, done)]
             if isinstance(plan, Topology) and not self.admit(source, message, plan):
                 return []
+        except StillPlanning:
+            return []
         except (InvalidRequest, Unavailable) as error:
             verdict = "busy" if isinstance(error, Unavailable) else "refused"
             refused = AdminResponse(

@@ -38,6 +38,7 @@ from dynamo.messages.admin.commands import (
 )
 from dynamo.model.types import NodeId
 from dynamo.model.workers import index_of, node_of
+from dynamo.ring import placement
 from dynamo.ring.joint import Rings
 from dynamo.ring.ring import Ring
 
@@ -56,6 +57,7 @@ def plan_member_command(
     addresses: Addresses,
     down: Collection[str] = (),
     candidates: Mapping[str, Candidate] = MappingProxyType({}),
+    planner: placement.Planner = placement.plan,
 ) -> Topology:
     """Return the next topology, or `topology` if nothing changes. Raises InvalidRequest."""
     if isinstance(command, CancelChange):
@@ -63,7 +65,7 @@ def plan_member_command(
     if topology.is_joint and not _may_retarget(command, topology, down):
         raise ChangeUnderWay(topology)
     rings = Rings(topology.ring, topology.target)
-    view = MemberView(rings, addresses, down, candidates, topology.former_regions)
+    view = MemberView(rings, addresses, down, candidates, topology.former_regions, planner)
     plan, joining = plan_ring(command, view)
     target, known = plan.target, addresses | joining
     if target == view.latest and all((at, *joining[at]) in topology.addresses for at in joining):

@@ -11,12 +11,13 @@ replaces. With regions, only those whose nodes differ are planned again.
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias, assert_never
 
+from dynamo.config import NODES_MAX
 from dynamo.errors import InvalidRequest
 from dynamo.model.placements import count_owners
 from dynamo.model.types import NodeId, PartitionId
-from dynamo.model.workers import WORKERS_MAX, node_of
+from dynamo.model.workers import WORKERS_MAX, count_nodes, node_of
 from dynamo.ring.hosts import Location
-from dynamo.ring.placement import Plan, plan, slots_of
+from dynamo.ring.placement import Plan, Planner, plan, slots_of
 from dynamo.ring.regions import plan_regions
 from dynamo.ring.ring import Member, Region, Ring
 from dynamo.ring.workers import count_workers, merge_workers, split_node
@@ -158,12 +159,14 @@ def _count_slots(ring: Ring) -> dict[NodeId, int]:
     return slots
 
 
-def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) -> ChangePlan:
+def plan_change(
+    change: MemberChange, ring: Ring, target: Ring | None = None, planner: Planner = plan
+) -> ChangePlan:
     """Plan a change to the current ring.
 
     `target` is the target of a change in progress: an edit applies to its members, and moves are
     still computed from `ring`. Raises InvalidRequest for an unknown or duplicate name, an edit
-    without effect, or fewer data-holding members than the largest N.
+    without effect, too many nodes, or fewer data-holding members than the largest N.
     """
     if isinstance(change, Join | Replace):
         _require_new_name(change.member, ring.members)
@@ -172,7 +175,8 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     kept = [each for each in (latest, ring) if sorted(nodes) == sorted(list_nodes(each).values())]
     if kept and not isinstance(change, Hosts):
         return ChangePlan(change, ring, kept[0], moves_between(ring, kept[0]), ())
-    placement = _place(change, nodes, latest.regions, ring, is_changing=target is not None)
+    check_growth(len(nodes), latest)
+    placement = _place(change, nodes, latest.regions, ring, planner, is_changing=target is not None)
     if (placement.ring.members, placement.ring.owners) == (ring.members, ring.owners) and (
         isinstance(change, Hosts)
     ):
@@ -187,6 +191,15 @@ def plan_change(change: MemberChange, ring: Ring, target: Ring | None = None) ->
     return ChangePlan(
         change, ring, placement.ring, moves_between(ring, placement.ring), placement.unsatisfied
     )
+
+
+def check_growth(nodes: int, ring: Ring) -> None:
+    """Raise InvalidRequest if a ring may not grow to that many nodes."""
+    if nodes > max(NODES_MAX, count_nodes(ring.names)):
+        raise InvalidRequest(
+            f"{nodes} nodes are more than the {NODES_MAX} that a cluster supports; use larger "
+            "nodes with several workers"
+        )
 
 
 def list_nodes(ring: Ring) -> dict[NodeId, RingNode]:
@@ -300,6 +313,7 @@ def _place(
     nodes: Sequence[RingNode],
     regions: Sequence[Region],
     ring: Ring,
+    planner: Planner,
     *,
     is_changing: bool,
 ) -> Plan:
@@ -309,7 +323,7 @@ def _place(
             raise InvalidRequest(f"{member.node} must have 1 to {WORKERS_MAX} workers, got {count}")
     members = [worker for node in nodes for worker in split_node(node.member, node.workers)]
     if not regions:
-        return plan(members, ring.partitions, ring.n_max, ring)
+        return planner(members, ring.partitions, ring.n_max, ring)
     filled = []
     for region in regions:
         inside = [node.member for node in nodes if node.region == region.name]
@@ -318,7 +332,7 @@ def _place(
         names = {member.node for member in inside}
         workers = tuple(member.node for member in members if node_of(member.node) in names)
         filled.append(region._replace(members=workers))
-    return plan_regions(members, filled, ring.partitions, ring)
+    return plan_regions(members, filled, ring.partitions, ring, planner)
 
 
 def choose_region(node: str, named: str, ring: Ring) -> str:

@@ -12,6 +12,7 @@ See design/regions.md#adding-and-removing-regions.
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, check_name
 from dynamo.membership.reconfiguration.member_commands import ChangeUnderWay, require_unused
+from dynamo.membership.reconfiguration.plan import check_growth
 from dynamo.membership.reconfiguration.targets import Addresses, build_member
 from dynamo.membership.topology import Topology, begin_change, with_schema
 from dynamo.messages.admin.commands import AddRegion, InitRegion, NewNode, RemoveRegion
@@ -19,7 +20,9 @@ from dynamo.model.placements import REGIONS_MAX, count_in
 from dynamo.model.schema import with_region
 from dynamo.model.system_tables import map_visible_names
 from dynamo.model.types import NodeId
+from dynamo.model.workers import count_nodes
 from dynamo.ring.hosts import assign_hosts
+from dynamo.ring.placement import Planner, plan
 from dynamo.ring.regions import name_ring, plan_regions, without_region
 from dynamo.ring.ring import Member, Region, Ring, check_members
 
@@ -29,6 +32,7 @@ def plan_region_command(
     topology: Topology,
     addresses: Addresses,
     reachable: frozenset[NodeId],
+    planner: Planner = plan,
 ) -> Topology:
     """Return the next topology. Raises InvalidRequest."""
     if topology.is_joint:
@@ -39,7 +43,7 @@ def plan_region_command(
         case RemoveRegion(name):
             return _plan_removal(find_region(name, topology.ring), topology, reachable)
         case AddRegion(name, nodes):
-            return _plan_addition(name, nodes, topology, addresses)
+            return _plan_addition(name, nodes, topology, addresses, planner)
 
 
 def find_region(name: str, ring: Ring) -> Region:
@@ -71,7 +75,11 @@ def _plan_init(name: str, topology: Topology) -> Topology:
 
 
 def _plan_addition(
-    name: str, nodes: tuple[NewNode, ...], topology: Topology, addresses: Addresses
+    name: str,
+    nodes: tuple[NewNode, ...],
+    topology: Topology,
+    addresses: Addresses,
+    planner: Planner,
 ) -> Topology:
     ring = topology.ring
     _check_name(name)
@@ -95,9 +103,10 @@ def _plan_addition(
     located = {node: address for node, (address, _) in known.items()}
     members = assign_hosts([*ring.members, *joining], located)
     check_members(members)
+    check_growth(count_nodes([member.node for member in members]), ring)
     slot = min(set(range(REGIONS_MAX)).difference(slots.values()))
     region = Region(name, slot, 0, tuple(member.node for member in joining))
-    target = plan_regions(members, (*ring.regions, region), ring.partitions, ring).ring
+    target = plan_regions(members, (*ring.regions, region), ring.partitions, ring, planner).ring
     listed = tuple((node, *known[node]) for node in sorted(known))
     return begin_change(topology, target, f"add region {name}", listed)
 

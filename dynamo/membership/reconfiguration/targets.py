@@ -43,6 +43,7 @@ from dynamo.messages.admin.commands import (
 from dynamo.model.majorities import is_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import one_per_node
+from dynamo.ring import placement
 from dynamo.ring.hosts import place_joining
 from dynamo.ring.joint import Rings, leaving
 from dynamo.ring.ring import Member, Ring
@@ -60,6 +61,7 @@ class MemberView(NamedTuple):
     """The members that cannot be reached."""
     candidates: Mapping[str, Candidate]
     former_regions: Sequence[str] = ()
+    planner: placement.Planner = placement.plan
 
     @property
     def latest(self) -> Ring:
@@ -83,7 +85,7 @@ def plan_ring(command: RingCommand, view: MemberView) -> tuple[ChangePlan, Addre
         joining = []
     else:
         change = _build_edit(command, view)
-    plan = plan_change(change, view.rings.ring, view.rings.target)
+    plan = plan_change(change, view.rings.ring, view.rings.target, view.planner)
     # Lost members may be the majority of either ring, and are removed or replaced one at a time.
     if all(_has_majority(ring, _list_down_members(view)) for ring in view.rings.both):
         _require_majority(plan.target, view)
@@ -222,7 +224,7 @@ def _plan_listed(
         _require_region(node.name, region, view)
         region = choose_region(node.name, region, view.latest)
         nodes.append(RingNode(_derive_host(node, nodes, view), region, workers or 1))
-    plan = plan_change(Target(tuple(nodes)), ring, view.rings.target)
+    plan = plan_change(Target(tuple(nodes)), ring, view.rings.target, view.planner)
     _require_majority(plan.target, view)
     return plan, joining
 

@@ -23,7 +23,7 @@ from dynamo.messages.anti_entropy import (
     StableVectorRequest,
     StableVectorResponse,
 )
-from dynamo.model.types import Instant, NodeId
+from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.repair.anti_entropy.trees import TreeName
 from dynamo.repair.gc.stable_vectors import SeenVector, merge_vectors
 from dynamo.repair.gc.tombstones import TombstoneGc
@@ -57,8 +57,11 @@ class TombstoneGcWithPasses(TombstoneGc):
         self, source: NodeId, response: GcSafetyResponse, now: Instant
     ) -> list[Decision]:
         effects = super()._on_safety_response(source, response, now)
-        for name, dots in self._safety_check.cleared().items():
-            if name in self._candidates and name not in self._confirmed:
+        names = [(PartitionId(partition), n) for partition, n, _ in response.places]
+        for name, dots in self._safety_check.cleared(
+            filter(self._candidates.__contains__, names)
+        ).items():
+            if name not in self._confirmed:
                 self._confirmed[name] = now.monotonic_ms, dots
                 self._request_passes(name, now.monotonic_ms, self._up)
         return effects

@@ -27,13 +27,17 @@ from dynamo.messages.anti_entropy import (
 )
 from dynamo.messages.events import Send
 from dynamo.model.effective_tables import list_holding_slots, list_vacated_slots
-from dynamo.model.keys import table_bounds
 from dynamo.model.types import Actor, NodeId, PartitionId, TableId
 from dynamo.repair.anti_entropy.trees import MerkleStore, TreeName
 from dynamo.repair.gc.stable_vectors import ALL_DOTS, SeenVector
 from dynamo.repair.handoff.hints import HintStore
 from dynamo.repair.state import Writer
 from dynamo.ring.joint import Rings
+from dynamo.ring.unowned import RangeSearch
+
+STEP_SEEKS = 512
+"""Store seeks after which the rest of a request waits for another step. Raising it: longer event
+loop pauses; lowering it: more responses."""
 
 Confirmations: TypeAlias = dict[NodeId, SeenVector]
 """The dots issued by each member that has confirmed."""
@@ -55,13 +59,22 @@ class GcSafetyCheck:
         self._sloppy: set[int] = set()
         self._members: dict[int, list[NodeId]] = {}
         """By placement, the other members of the regions that hold or once held its tables."""
+        self._placed: dict[int, list[TableId]] = {}
+        """By placement, its tables in ascending order."""
         self._confirmations: dict[TreeName, Confirmations] = {}
+        self._unanswered: dict[NodeId, list[GcSafetyRequest]] = {}
+        """The rest of each member's latest round."""
+        self._seeks, self._step_ms = 0, 0.0
+        """The store seeks made at that time."""
         self.tables_changed()
 
     def tables_changed(self) -> None:
         """Find the values of N for which hints can exist, and who may have them."""
         self._sloppy = {table.placement for table in self._tables.values() if table.sloppy}
         slots: dict[int, set[int]] = {}
+        self._placed = {}
+        for id, n in sorted(self._trees.copies.items()):
+            self._placed.setdefault(n, []).append(id)
         for table in self._tables.values():
             slots.setdefault(table.placement, set()).update(list_holding_slots(table))
         self._members = {
@@ -71,8 +84,8 @@ class GcSafetyCheck:
 
     def of(self, name: TreeName) -> list[NodeId]:
         """Return the members that must confirm; none if no hint or former owner can exist."""
-        rings, others = self._rings, self._rings.fallbacks(*name)
-        if rings.never_changed and not (others and name[1] in self._sloppy):
+        rings = self._rings
+        if rings.never_changed and not (name[1] in self._sloppy and rings.fallbacks(*name)):
             return []
         return self._members.get(name[1], [])
 
@@ -97,17 +110,44 @@ class GcSafetyCheck:
             for first, end in _chunk_bounds(len(places))
         ]
 
-    def on_request(self, source: NodeId, message: GcSafetyRequest) -> list[Send]:
-        """Confirm the requested partitions for which this node has nothing to hand off."""
+    def on_request(self, source: NodeId, message: GcSafetyRequest, now_ms: float) -> list[Send]:
+        """Confirm the requested partitions for which this node has nothing to hand off.
+
+        The first place is answered at once. Others may be left to `continue_answers`.
+        """
+        if now_ms != self._step_ms:
+            self._seeks, self._step_ms = 0, now_ms
         clear: list[tuple[int, int, dict[Actor, int]]] = []
-        if message.epoch == self._rings.epoch:
-            for partition, n, writers in message.places:
-                name = PartitionId(partition), n
-                owners = self._owners(name)
-                if owners and self._may_confirm(name) and not self._has_unowned_data(name, owners):
-                    own = {} if self._me.node in owners else self._issued_dots(name, writers)
-                    clear.append((*name, own))
+        places = message.places if message.epoch == self._rings.epoch else ()
+        for index, (partition, n, writers) in enumerate(places):
+            if index and self._seeks >= STEP_SEEKS:
+                self._defer(source, message._replace(places=places[index:]))
+                break
+            name = PartitionId(partition), n
+            owners = self._owners(name)
+            self._seeks += 1 + len(self._hints.kept())
+            if owners and self._may_confirm(name) and not self._has_unowned_data(name, owners):
+                own = {} if self._me.node in owners else self._issued_dots(name, writers)
+                clear.append((*name, own))
         return [Send(source, GcSafetyResponse(GC_SAFETY_RESPONSE, message.id, tuple(clear)))]
+
+    def has_unanswered(self) -> bool:
+        return bool(self._unanswered)
+
+    def continue_answers(self, now_ms: float) -> list[Send]:
+        """Answer more of one request. To its sender, that is as if it had arrived late."""
+        source = next(iter(self._unanswered))
+        first, *others = self._unanswered.pop(source)
+        if others:
+            self._unanswered[source] = others
+        return self.on_request(source, first, now_ms)
+
+    def _defer(self, source: NodeId, request: GcSafetyRequest) -> None:
+        """Only the latest round counts, and it names each tree at most once."""
+        waiting = [each for each in self._unanswered.get(source, []) if each.id == request.id]
+        trees = self._rings.ring.partitions * len(self._placed)
+        if len(waiting) <= trees // PLACES_AT_ONCE_MAX:
+            self._unanswered[source] = [*waiting, request]
 
     def on_response(self, source: NodeId, message: GcSafetyResponse) -> None:
         for partition, n, dots in message.places:
@@ -115,13 +155,20 @@ class GcSafetyCheck:
             if source in self.of(name):
                 self._confirmations.setdefault(name, {})[source] = dots
 
-    def cleared(self) -> dict[TreeName, SeenVector]:
-        """Return the trees that all members, this one too, confirmed, with non-owners' dots."""
-        return {
-            name: {actor: at for dots in confirmations.values() for actor, at in dots.items()}
-            for name, confirmations in self._confirmations.items()
-            if set(confirmations) == set(self.of(name)) and not self._has_hints(name)
-        }
+    def cleared(self, names: Iterable[TreeName] | None = None) -> dict[TreeName, SeenVector]:
+        """Return the trees that all members, this one too, confirmed, with non-owners' dots.
+
+        With `names`, only those are examined.
+        """
+        found: dict[TreeName, SeenVector] = {}
+        for name in self._confirmations if names is None else names:
+            confirmed, asked = self._confirmations.get(name, {}), self.of(name)
+            is_complete = len(confirmed) == len(asked) > 0 and all(at in confirmed for at in asked)
+            if is_complete and not self._has_hints(name):
+                found[name] = {
+                    actor: at for dots in confirmed.values() for actor, at in dots.items()
+                }
+        return found
 
     def gone(self, writers: Iterable[Actor]) -> dict[Actor, int]:
         """Return a vector that covers all dots of those writers that are no longer members."""
@@ -131,7 +178,7 @@ class GcSafetyCheck:
     def _owners(self, name: TreeName) -> tuple[NodeId, ...]:
         """Return the owners, or () for an unknown partition or N."""
         partition, n = name
-        known = 0 <= partition < self._rings.ring.partitions and n in self._trees.copies.values()
+        known = 0 <= partition < self._rings.ring.partitions and n in self._placed
         return self._rings.owners(partition, n) if known else ()
 
     def _may_confirm(self, name: TreeName) -> bool:
@@ -151,13 +198,12 @@ class GcSafetyCheck:
         if self._me.node in owners:
             return False
         partition, n = name
-        for table, copies in self._trees.copies.items():
-            if copies == n:
-                first, until = table_bounds(partition, table)
-                if self._trees.scan(first, until, 1):
-                    return True
-                if any(first < key < until for key in self._trees.damaged_keys):
-                    return True
+        tables = self._placed[n]
+        search = RangeSearch(self._trees, range(partition, partition + 1), lambda _: tables)
+        while search.count_partitions_left():
+            self._seeks += 1
+            if search.seek():
+                return True
         return False
 
     def _issued_dots(self, name: TreeName, writers: Iterable[Actor]) -> dict[Actor, int]:

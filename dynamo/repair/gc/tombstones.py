@@ -100,8 +100,8 @@ class TombstoneGc(Component, DueJob):
         return {
             StableVectorRequest: self._on_vector_request,
             StableVectorResponse: self._on_vector_response,
-            GcSafetyRequest: lambda source, request, _: self._safety_check.on_request(
-                source, request
+            GcSafetyRequest: lambda source, request, now: self._safety_check.on_request(
+                source, request, now.monotonic_ms
             ),
             GcSafetyResponse: self._on_safety_response,
             TombstonesCollected: self._on_collected,
@@ -115,13 +115,16 @@ class TombstoneGc(Component, DueJob):
         if now_ms >= self._round_ms:
             self._round_ms = now_ms + interval_ms
             return self._start_round(up, now_ms)
+        if self._safety_check.has_unanswered():
+            return [*self._safety_check.continue_answers(now_ms)]
         if behind := self._stable.behind:
             self._stable.behind = set()
             return self._send_vectors(behind, up)
         return []
 
     def deadline(self) -> float | None:
-        return 0.0 if self._round_ms is None or self._stable.behind else self._round_ms
+        is_due = self._stable.behind or self._safety_check.has_unanswered()
+        return 0.0 if self._round_ms is None or is_due else self._round_ms
 
     def tables_changed(self) -> None:
         self._safety_check.tables_changed()

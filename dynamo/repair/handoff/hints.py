@@ -56,6 +56,9 @@ PREFIX = HINT_PREFIX
 """Takes the place of an item key's partition and table. No table has this id."""
 PAGE_ITEMS = 32
 """Hints per store scan."""
+RECOUNTED_HINTS = 256
+"""The most hints that are read in one step to correct an owner's usage."""
+_ALL_HINTS = ItemKey(PREFIX), ItemKey(PREFIX + b"\xff")
 
 
 class Hint(NamedTuple):
@@ -99,16 +102,22 @@ class HintStore:
         metrics: Metrics,
         dropped: Callable[[PartitionId], None],
         list_up: Callable[[], Collection[NodeId]] | None = None,
+        previous: HintStore | None = None,
     ) -> None:
         """Hints are in no Merkle tree, so `store` is the plain store. `dropped` is called with the
-        partition of each deleted hint. `list_up` returns the responsive peers; by default all."""
+        partition of each deleted hint. `list_up` returns the responsive peers; by default all.
+        The hints are counted unless there is a `previous` epoch's instance."""
         self.me, self._rings, self._store, self._tables = me, rings, store, tables
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)
         self._is_leaving = me in self._leaving
         self._window, self._bytes_max, self._metrics = window, bytes_max, metrics
         self._dropped, self._list_up = dropped, list_up or (lambda: self._members)
-        self._usage = _measure_usage(store)
+        self._usage: dict[NodeId, HintUsage] = (
+            previous._usage if previous else _measure_usage(store)
+        )
+        self._overcounted: set[NodeId] = previous._overcounted if previous else set()
+        """The owners whose usage may include corrupt hints that were deleted."""
         self._to_readdress = [] if rings.never_changed else sorted(self._usage)
         """Owners whose hints may be for items that they no longer own."""
         self._readdress_after = ItemKey(b"")
@@ -340,7 +349,7 @@ class HintStore:
     def drop_corrupt(self, owner: NodeId) -> None:
         """Delete an owner's corrupt hints. As after a disk loss, the other copies remain."""
         first, damaged = hint_key(owner, ItemKey(b"")), self._store.damaged_keys
-        self._delete_corrupt([ItemKey(key) for key in damaged if key.startswith(first)])
+        self._delete_corrupt(owner, [ItemKey(key) for key in damaged if key.startswith(first)])
 
     def needs_readdressing(self) -> bool:
         return bool(self._to_readdress)
@@ -398,7 +407,11 @@ class HintStore:
 
     def validate(self) -> None:
         """Assert that the usage matches the store. Reads every hint."""
-        assert self._usage == _measure_usage(self._store), "hints were miscounted"
+        measured = _measure_usage(self._store)
+        for owner in self._usage.keys() | measured.keys():
+            counted, actual = self._usage.get(owner, NO_USAGE), measured.get(owner, NO_USAGE)
+            is_above = owner in self._overcounted and counted >= actual
+            assert counted == actual or is_above, "hints were miscounted"
 
     def _read_or_drop(self, store_key: ItemKey) -> bytes | None:
         """Return a stored hint. A corrupt one is deleted and counts as missing."""
@@ -406,17 +419,26 @@ class HintStore:
             return self._store.get(store_key)
         except CorruptData:
             self._metrics.corrupt_records += 1
-            self._delete_corrupt([store_key])
+            self._delete_corrupt(parse_hint_key(store_key)[0], [store_key])
             return None
 
-    def _delete_corrupt(self, store_keys: list[ItemKey]) -> None:
-        """Delete corrupt hints and recount, since the usage may or may not include them."""
-        before = self.count()
+    def _delete_corrupt(self, owner: NodeId, store_keys: list[ItemKey]) -> None:
+        """Delete corrupt hints, which the usage may or may not include.
+
+        If the owner has too many hints to recount now, its usage stays too high until the end of
+        their delivery, which calls `drop_corrupt`.
+        """
         for store_key in store_keys:
             self._store.delete(store_key, None)
             self._dropped(partition_of_key(parse_hint_key(store_key)[1]))
-        self._usage = _measure_usage(self._store)
-        self._metrics.hints_lost += before - self.count()
+        first, until = hint_key(owner, ItemKey(b"")), hint_key(owner, ItemKey(PREFIX))
+        if len(self._store.scan_keys(first, until, RECOUNTED_HINTS + 1)) > RECOUNTED_HINTS:
+            self._overcounted.add(owner)
+            return
+        self._overcounted.discard(owner)
+        before = self._usage.pop(owner, NO_USAGE)
+        self._usage.update(_measure_usage(self._store, first, until))
+        self._metrics.hints_lost += before.hints - self._usage.get(owner, NO_USAGE).hints
 
     def _merge_hints(self, stored: bytes, hint: Hint, base: bytes) -> bytes:
         """Merge two hints. The result holds a write if either does."""
@@ -475,17 +497,20 @@ def is_hint_key(key: bytes) -> bool:
     return key.startswith(PREFIX)
 
 
-def _measure_usage(store: RecordStore) -> dict[NodeId, HintUsage]:
+def _measure_usage(
+    store: RecordStore, after: ItemKey = _ALL_HINTS[0], until: ItemKey = _ALL_HINTS[1]
+) -> dict[NodeId, HintUsage]:
     usage: dict[NodeId, HintUsage] = {}
-    for store_key, record in _scan_hints(store):
+    for store_key, record in _scan_hints(store, after, until):
         owner, _ = parse_hint_key(store_key)
         count, size = usage.get(owner, NO_USAGE)
         usage[owner] = HintUsage(count + 1, size + len(store_key) + len(record))
     return usage
 
 
-def _scan_hints(store: RecordStore) -> Iterator[tuple[ItemKey, bytes]]:
-    after, until = ItemKey(PREFIX), ItemKey(PREFIX + b"\xff")
+def _scan_hints(
+    store: RecordStore, after: ItemKey, until: ItemKey
+) -> Iterator[tuple[ItemKey, bytes]]:
     while True:
         page = store.scan(after, until, PAGE_ITEMS)
         yield from page

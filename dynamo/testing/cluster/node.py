@@ -326,7 +326,9 @@ class Process:
         assert core is not None, "events come to started nodes"
         self.world.note(self.name, "<-", event)
         try:
-            effects = _handle(core, event, self.clock.instant())
+            effects = self.world.run_step(
+                self.name, event, _handle, core, event, self.clock.instant()
+            )
         except RejoinRequired:
             self._on_exit(self, REJOIN_REQUIRED)
             return
@@ -338,15 +340,19 @@ class Process:
         if core.epoch != self._epoch:
             self._adopt_epoch()
             self.world.at(FORMER_MEMBER_GRACE_MS, self.post, self.links.close_former_members)
-        self._events += 1
-        if self._events % (VALIDATED_EVERY * self.validation_spacing) == 0:
-            core.kernel.validate()
-        if self._events % (BACKGROUND_VALIDATED_EVERY * self.validation_spacing) == 0:
-            core.kernel.validate_background()
+        if self.disk.is_checked:
+            self._validate(core.kernel)
         self.store.kick()
         if not self._ticking:
             self._ticking = True
             self.world.at(TICK_MS, self.post, self._tick)
+
+    def _validate(self, kernel: Kernel) -> None:
+        self._events += 1
+        if self._events % (VALIDATED_EVERY * self.validation_spacing) == 0:
+            kernel.validate()
+        if self._events % (BACKGROUND_VALIDATED_EVERY * self.validation_spacing) == 0:
+            kernel.validate_background()
 
     def _adopt_epoch(self) -> None:
         assert self.core is not None, "a started node"

@@ -136,6 +136,8 @@ class Disk:
         self.slowness = 1.0
         """Factor on every sync; a fault raises it."""
         self.next_sync_fails = False
+        self.is_checked = True
+        """False skips the checks of the node's invariants, some of which read all its data."""
         self.files = SimulatedFiles(DISK_BYTES)
         self.table = Table(self.files)
         self.durable: DurableRecords = {}
@@ -301,7 +303,7 @@ class TrackedEngine:
         """Delete a record, checking that a hint was delivered unless its table was dropped."""
         record = self._read_intact(key)
         if record is not None and is_hint_key(key):
-            if not self._disk.is_dropped(parse_hint_key(key)[1]):
+            if self._disk.is_checked and not self._disk.is_dropped(parse_hint_key(key)[1]):
                 self._disk.check_delivered(key, record, self._read_other_copies(key))
             self._disk.dropping.add(key)
         elif record is not None:
@@ -457,7 +459,8 @@ class Store:
             self._checkpoint()
 
     def _checkpoint(self) -> None:
-        checkpoint = self.engine.real.begin_checkpoint()
+        disk = self.disk
+        checkpoint = disk.world.run_step(disk.name, "checkpoint", self.engine.real.begin_checkpoint)
         if checkpoint is None:
             return
         self._checkpointing = True

@@ -51,6 +51,10 @@ class World:
             call(*arguments)
         self.now = max(self.now, time_ms)
 
+    def run_step[T](self, node: str, cause: object, step: Callable[..., T], *arguments: Any) -> T:
+        """Run what a real node runs on its event loop in one go. A benchmark may time it."""
+        return step(*arguments)
+
     def note(self, *parts: object) -> None:
         """Write a trace line. The parts are formatted only when tracing is on."""
         if self.trace is not None:

@@ -68,6 +68,7 @@ from dynamo_node.runtime.join import listen
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.older_store import is_below_floor, require_whole_cluster
 from dynamo_node.runtime.peering import keep_linked
+from dynamo_node.runtime.planner import BackgroundPlanner
 from dynamo_node.runtime.space_check import SpaceCheck
 from dynamo_node.runtime.status import LocalStatus, budget_of
 from dynamo_node.runtime.storage_driver import StorageDriver
@@ -180,6 +181,7 @@ async def running_node(
         core.diagnostics.configure_log = load.configure_log
         if embed is None:
             await stack.enter_async_context(SpaceCheck(node))
+            await stack.enter_async_context(BackgroundPlanner(node))
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)

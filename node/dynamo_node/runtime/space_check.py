@@ -34,6 +34,7 @@ from dynamo.operations.load.space import (
 )
 from dynamo.ring.space import Disk, NodeSpace, TableMove, estimate_space
 from dynamo.toolkit.health.reports import Ask
+from dynamo.toolkit.process.offload import run_aside
 from dynamo.util.addresses import format_address
 from dynamo_node.runtime.directory import CannotStart
 from dynamo_node.runtime.join import ask
@@ -123,9 +124,10 @@ class SpaceCheck:
     async def _find_error(
         self, moves: dict[str, TableMove], disks: dict[NodeId, Disk], holders: list[Ask]
     ) -> DynamoError | None:
-        if not _list_doubtful(estimate_space(moves, disks, {})):
+        estimate = partial(run_aside, estimate_space, moves, disks)  # tables x nodes
+        if not _list_doubtful(await estimate({})):
             return None
-        spaces = estimate_space(moves, disks, await fetch_partition_bytes(holders, COUNT_WAIT_S))
+        spaces = await estimate(await fetch_partition_bytes(holders, COUNT_WAIT_S))
         if shortage := describe_shortage(spaces):
             return InvalidRequest(shortage)
         if doubtful := _list_doubtful(spaces):

@@ -54,7 +54,7 @@ class World:
         request = GcSafetyRequest(
             GC_SAFETY_REQUEST, 9, epoch, ((*name, tuple(map(Actor, writers))),)
         )
-        (send,) = self.check.on_request(N1, request)
+        (send,) = self.check.on_request(N1, request, 0.0)
         assert isinstance(send.message, GcSafetyResponse)
         return send.message
 

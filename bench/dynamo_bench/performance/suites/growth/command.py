@@ -14,6 +14,7 @@ from dynamo_bench.harness.options import Directory, Json, parse_sizes
 from dynamo_bench.harness.progress import create_step_logger
 from dynamo_bench.performance.suites.growth.costs import Costs, Usage
 from dynamo_bench.performance.suites.growth.real import measure_real
+from dynamo_bench.performance.suites.growth.sizes import Sizes, parse_situation
 
 NODES_MIN, REAL_NODES_MAX, SIMULATED_NODES_MAX = 3, 32, 100
 
@@ -31,10 +32,21 @@ def growth(
     workers: Annotated[
         int, typer.Option(min=1, max=WORKERS_MAX, help="Workers of each simulated node.")
     ] = 1,
+    steps: Annotated[
+        str,
+        typer.Option(
+            help="Instead, report the longest event loop step while an operator changes simulated "
+            "clusters. Situations, comma-separated: small; tables, hints, partitions or nodes at "
+            "their supported limit; several of those joined by +; or all."
+        ),
+    ] = "",
     directory: Directory = None,
     as_json: Json = False,
 ) -> None:
     """Measure how CPU time and traffic per operation grow with the cluster."""
+    if steps:
+        _report_steps({name: parse_situation(name) for name in steps.split(",")}, as_json)
+        return
     real_sizes = parse_sizes(nodes, NODES_MIN, REAL_NODES_MAX, "--nodes")
     simulated_sizes = parse_sizes(simulated, NODES_MIN, SIMULATED_NODES_MAX, "--simulated")
     results = _measure(real_sizes, simulated_sizes, workers, seconds, directory)
@@ -72,6 +84,25 @@ def _measure(
         finally:
             gc.enable()
     return results
+
+
+def _report_steps(situations: dict[str, Sizes], as_json: bool) -> None:
+    from dynamo_bench.performance.suites.growth.steps import OperatorRun
+
+    log, results = create_step_logger(), []
+    table = Table("situation", "event", *output.numeric_columns("CPU ms"), "node", "step", box=None)
+    for name, sizes in situations.items():
+        log(name)
+        gc.disable()
+        try:
+            longest = dict(OperatorRun(sizes).measure())
+        finally:
+            gc.enable()
+        for event, step in longest.items():
+            table.add_row(name, event, f"{step.cpu_ms:,.1f}", step.node, step.kind)
+        events = {event: step._asdict() for event, step in longest.items()}
+        results.append({"name": name, **sizes._asdict(), "longest_steps": events})
+    output.show_result(as_json, {"situations": results}, table)
 
 
 def _list_costs(costs: Costs) -> dict[str, Usage]:
