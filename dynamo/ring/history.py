@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from dynamo.model.placements import Placement
 from dynamo.model.table_config import TableConfig
-from dynamo.model.types import NodeId, PartitionId
+from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.ring.joint import Rings, is_bulk_change, leaving
 from dynamo.ring.ring import Ring
@@ -97,8 +97,10 @@ def list_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> 
 
     @cache
     def is_endangered(n: Placement, w: int, is_strong: bool, is_local: bool) -> bool:
-        for partition in map(PartitionId, range(ring.partitions)):
-            old, new = ({*at.preference_list(partition, n)} for at in (ring, target))
+        if not (leavers or is_local):
+            return False
+        for lists in {*zip(ring.list_primaries(n), target.list_primaries(n), strict=True)}:
+            old, new = map(set, lists)
             if is_strong and old & leavers and count_nodes(leavers) >= w:
                 return True
             if len(old & leavers) >= (w if old.isdisjoint(new) else max(w, 2)):

@@ -235,10 +235,11 @@ class Rings:
         assert target is not None, "no change is under way"
         if moving is None:
             moving = self._moving[n] = {}
-            for each in map(PartitionId, range(ring.partitions)):
-                old, new = ring.preference_list(each, n), target.preference_list(each, n)
-                if set(old) != set(new):
-                    moving[each] = joint_owners(old, new)
+            after = target.list_primaries(n)
+            for index, old in enumerate(ring.list_primaries(n)):
+                new = after[index]
+                if old != new and set(old) != set(new):
+                    moving[PartitionId(index)] = joint_owners(old, new)
         return moving.get(partition)
 
     def owns_all(self, node: NodeId, n: int) -> bool:

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -42,6 +42,7 @@ PLACEMENTS_CACHED_MAX = 256
 """Placements whose preference lists a ring keeps; the others are sliced again."""
 
 _Lists = tuple[tuple[NodeId, ...], ...]
+_Owned = dict[tuple[NodeId, Placement], tuple[PartitionId, ...]]
 _OWNERS_FIELD = 5
 
 MEMBERS_MAX = 1024
@@ -104,11 +105,14 @@ class Ring:
     names: tuple[NodeId, ...] = field(init=False, repr=False, compare=False)
     """The members' names, in their order."""
     _primaries: dict[Placement, _Lists] = field(init=False, repr=False, compare=False)
+    _owned: _Owned = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "names", tuple([member.node for member in self.members]))
         # Sliced once per placement, because every request looks its preference list up.
-        object.__setattr__(self, "_primaries", _share_primaries(self.owners, self._list_spans()))
+        primaries, owned = _share_primaries(self.owners, self._list_spans())
+        object.__setattr__(self, "_primaries", primaries)
+        object.__setattr__(self, "_owned", owned)
 
     def __reduce__(self) -> tuple[object, ...]:
         # Through the constructor, so that pickling does not depend on how the class is compiled.
@@ -173,8 +177,13 @@ class Ring:
 
     def primaries_of(self, node: NodeId, n: Placement) -> tuple[PartitionId, ...]:
         """The partitions of which `node` is a primary for an N or a placement, ascending."""
-        lists = enumerate(self.list_primaries(n))
-        return tuple([PartitionId(partition) for partition, owners in lists if node in owners])
+        owned = self._owned.get((node, n))
+        if owned is None:
+            if len(self._owned) >= PLACEMENTS_CACHED_MAX:
+                self._owned.clear()
+            found = [at for at, owners in enumerate(self.list_primaries(n)) if node in owners]
+            owned = self._owned[node, n] = tuple(cast("list[PartitionId]", found))
+        return owned
 
     def at(self, epoch: int, n_max: Placement | None = None) -> Ring:
         """Return the same owners under another epoch and, optionally, another `widest`."""
@@ -369,8 +378,10 @@ def _cut_owners(lists: _Lists, start: int, end: int) -> _Lists:
 
 
 @lru_cache(maxsize=4)
-def _share_primaries(lists: _Lists, spans: tuple[_Span, ...]) -> dict[Placement, _Lists]:
-    return {}
+def _share_primaries(
+    lists: _Lists, spans: tuple[_Span, ...]
+) -> tuple[dict[Placement, _Lists], _Owned]:
+    return {}, {}
 
 
 @lru_cache(maxsize=2 * REGIONS_MAX)

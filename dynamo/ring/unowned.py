@@ -2,7 +2,7 @@
 
 A *range* is one table's keys in one partition. There may be millions, and most are empty. A search
 therefore alternates between the next unowned range and the next stored key, so that it takes at
-most one seek for each range that has rows.
+most one seek for each partition, and one for each range that has rows.
 """
 
 from bisect import bisect_left
@@ -59,7 +59,6 @@ class RangeSearch:
         precedes each item key in the store."""
         self._store, self._list_tables, self._prefix = store, list_tables, prefix
         self._end = partitions.stop
-        self._until = ItemKey(prefix + partition_bounds(PartitionId(self._end - 1))[1])
         self._next = self._find_candidate(partitions.start, 0)
 
     def count_partitions_left(self) -> int:
@@ -67,9 +66,13 @@ class RangeSearch:
         return 0 if self._next is None else self._end - self._next[0]
 
     def find_bounds(self) -> tuple[ItemKey, ItemKey]:
-        """Return the exclusive bounds of the next seek."""
+        """Return the exclusive bounds of the next seek.
+
+        They stay within one partition, because a seek reads past all recently deleted keys.
+        """
         assert self._next is not None, "the search has ended"
-        return ItemKey(self._prefix + table_bounds(*self._next)[0]), self._until
+        after, until = table_bounds(*self._next)[0], partition_bounds(self._next[0])[1]
+        return ItemKey(self._prefix + after), ItemKey(self._prefix + until)
 
     def seek(self) -> TableRange | None:
         """Advance by one seek, and return the range at which it arrived, if that is searched."""
@@ -77,7 +80,8 @@ class RangeSearch:
         damaged = [key for key in self._store.damaged_keys if after < key < until]
         keys = [*self._store.scan_keys(after, until, 1), *damaged]
         if not keys:
-            self._next = None
+            assert self._next is not None
+            self._next = self._find_candidate(self._next[0] + 1, 0)
             return None
         key = ItemKey(min(keys)[len(self._prefix) :])
         found = partition_of_key(key), table_of_key(key)

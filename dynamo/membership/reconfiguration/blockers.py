@@ -51,7 +51,7 @@ def describe_missing_sources(change: RingChange, up: Collection[NodeId]) -> list
 
 def _describe_missing_receivers(change: RingChange, up: Collection[NodeId]) -> list[str]:
     topology = change.topology
-    needed = {node for partition in change.moving() for node in change.list_receivers(partition)}
+    needed = change.list_receivers()
     if topology.is_pending:
         needed.update(list_awaited_joiners(topology))
     needed.update(change.list_silent(up))
@@ -89,7 +89,10 @@ def _find_awaited(
     """
     topology, lost = change.topology, change.topology.lost
     leavers = leaving(topology.ring, topology.target)
+    lists = topology.ring.list_primaries(quorum.n)
     for partition in change.moving():
+        if all(node in up for node in lists[partition]):
+            continue
         old, new = topology.owners(partition, quorum.n)
         down = [node for node in old if node not in up]
         if quorum.is_new:

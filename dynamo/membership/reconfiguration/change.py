@@ -144,6 +144,18 @@ class ForcedChange(NamedTuple):
     """A description of each possible data loss."""
 
 
+class _Move(NamedTuple):
+    """What a partition waits for. Partitions with the same owners share one."""
+
+    barriers: tuple[tuple[frozenset[NodeId], Quorum], ...]
+    """The old owners for each N/R/W whose owners change."""
+    receivers: tuple[NodeId, ...]
+
+
+_NO_MOVE = _Move((), ())
+_READY = PartitionProgress("ready", "")
+
+
 class RingChange:
     """The progress of one joint epoch."""
 
@@ -152,9 +164,11 @@ class RingChange:
         "_endangered",
         "_first_epoch",
         "_is_bulk",
+        "_is_pending",
         "_joining",
         "_leaving",
-        "_moving",
+        "_lost",
+        "_moves",
         "_placed_epoch",
         "_quorums",
         "_ready_ms",
@@ -178,11 +192,8 @@ class RingChange:
         """Without tables they copy nothing, but need a report to become voters."""
         self._endangered: list[int] | None = None
         self._ready_ms: float | None = None
-        self._moving = tuple(
-            PartitionId(partition)
-            for partition in range(topology.ring.partitions)
-            if any(True for _ in self._owner_changes(partition))
-        )
+        self._lost, self._is_pending = topology.lost, topology.is_pending
+        self._moves = _list_moves(topology, self._quorums)
 
     def continue_from(self, previous: RingChange) -> None:
         """Keep the reports of an earlier epoch if this one is its continuation."""
@@ -216,22 +227,40 @@ class RingChange:
 
     def moving(self) -> tuple[PartitionId, ...]:
         """Return the partitions whose owners change for at least one table."""
-        return self._moving
+        return tuple(self._moves)
 
     def partition_status(self, partition: PartitionId) -> PartitionProgress:
-        for old, _, quorum in self._owner_changes(partition):
+        move = self._moves.get(partition, _NO_MOVE)
+        return self._find_holding(move) or self._find_copying(partition, move)
+
+    def _list_statuses(self) -> Iterator[PartitionProgress]:
+        """Yield the status of each moving partition."""
+        holding: dict[int, PartitionProgress | None] = {}
+        for partition, move in self._moves.items():
+            if id(move) not in holding:
+                holding[id(move)] = self._find_holding(move)
+            yield holding[id(move)] or self._find_copying(partition, move)
+
+    def _find_holding(self, move: _Move) -> PartitionProgress | None:
+        for old, quorum in move.barriers:
             if (reason := self._barrier_blocker(old, quorum)) is not None:
                 return PartitionProgress("holding", reason)
-        for node in self.list_receivers(partition):
-            return PartitionProgress("copying", self._copy_blocker(node, partition) or "")
-        return PartitionProgress("ready", "")
+        return None
 
-    def list_receivers(self, partition: PartitionId) -> Iterator[NodeId]:
-        """Yield the members that have yet to copy a partition."""
-        for old, new, quorum in self._owner_changes(partition):
-            for node in sorted(each for each in new if must_copy(each, old, new, quorum.is_recopy)):
-                if self._copy_blocker(node, partition) is not None:
-                    yield node
+    def _find_copying(self, partition: PartitionId, move: _Move) -> PartitionProgress:
+        for node in move.receivers:
+            if (reason := self._copy_blocker(node, partition)) is not None:
+                return PartitionProgress("copying", reason)
+        return _READY
+
+    def list_receivers(self) -> set[NodeId]:
+        """Return the members that have yet to copy a partition."""
+        found: set[NodeId] = set()
+        for partition, move in self._moves.items():
+            for node in move.receivers:
+                if node not in found and self._copy_blocker(node, partition) is not None:
+                    found.add(node)
+        return found
 
     def is_ready(self, up: Collection[NodeId] = ()) -> bool:
         """Return whether the final epoch may be proposed.
@@ -241,7 +270,7 @@ class RingChange:
         if self.topology.is_pending or self.list_silent(up):
             return False
         return not any(self._undelivered_hints()) and all(
-            self.partition_status(partition).phase == "ready" for partition in self._moving
+            status is _READY for status in self._list_statuses()
         )
 
     def track_handover(self, up: Collection[NodeId], now_ms: float) -> None:
@@ -315,7 +344,7 @@ class RingChange:
 
     def progress(self, up: Collection[NodeId] = ()) -> dict[str, Any]:
         """Count the partitions that move, that are ready, and that wait for each reason."""
-        statuses = [self.partition_status(partition) for partition in self._moving]
+        statuses = list(self._list_statuses())
         waiting: dict[str, int] = {}
         for status in statuses:
             if status.reason:
@@ -344,20 +373,9 @@ class RingChange:
             if self.has_epoch(node) and self._reports[node].hints:
                 yield node, self._reports[node].hints
 
-    def _owner_changes(
-        self, partition: int
-    ) -> Iterator[tuple[frozenset[NodeId], frozenset[NodeId], Quorum]]:
-        """Yield the old and new owners for each N/R/W whose owners change."""
-        for quorum in self._quorums:
-            old, new = self.topology.owners(partition, quorum.n)
-            if quorum.n_after:
-                _, new = self.topology.owners(partition, quorum.n_after)
-            if set(old) != set(new) or quorum.is_recopy:
-                yield frozenset(old), frozenset(new), quorum
-
     def _barrier_blocker(self, old: frozenset[NodeId], quorum: Quorum) -> str | None:
         """Return why the old owners alone could still form a quorum, or None."""
-        missing = sorted(node for node in old - self.topology.lost if not self.has_epoch(node))
+        missing = sorted(node for node in old - self._lost if not self.has_epoch(node))
         short = len(missing) - min(quorum.min_quorum, len(old)) + 1
         if short <= 0 or quorum.is_new:
             return None
@@ -368,7 +386,7 @@ class RingChange:
         report = self._reports.get(node)
         if report is None or not self._placed_epoch <= report.epoch <= self.topology.epoch:
             return f"{node} has not reported that it holds epoch {self.topology.epoch}"
-        if self.topology.is_pending:
+        if self._is_pending:
             return "copying begins once every joining node has answered"
         reason = report.lacking.get(partition)
         return None if reason is None else f"{node}: {reason}"
@@ -379,8 +397,7 @@ class RingChange:
         return report is not None and self._first_epoch <= report.epoch <= self.topology.epoch
 
     def _describe_losses(self, lost: frozenset[NodeId]) -> Iterator[str]:
-        moved = () if self.topology.is_resizing else self._moving
-        statuses = [self.partition_status(partition) for partition in moved]
+        statuses = [] if self.topology.is_resizing else list(self._list_statuses())
         for phase, what in (
             ("holding", "a coordinator that has not heard of the change may still read or write"),
             ("copying", "a new owner lacks what it has not copied; writes may be lost"),
@@ -392,3 +409,34 @@ class RingChange:
             yield f"{node} leaves and keeps {hints} hints: writes may have fewer than W copies"
         for node in sorted(lost):
             yield f"{node} loses its vote; data that only it stored is lost"
+
+
+def _list_moves(topology: Topology, quorums: Sequence[Quorum]) -> dict[PartitionId, _Move]:
+    """Return the partitions whose owners change for at least one N/R/W, in ascending order."""
+    ring, target = topology.ring, topology.target or topology.ring
+    columns = [ring.list_primaries(each.n) for each in quorums]
+    columns += [target.list_primaries(each.n_after or each.n) for each in quorums]
+    is_recopy = any(each.is_recopy for each in quorums)
+    known: dict[tuple[tuple[NodeId, ...], ...], _Move] = {}
+    moves: dict[PartitionId, _Move] = {}
+    for partition, lists in enumerate(zip(*columns, strict=True)):
+        before, after = lists[: len(quorums)], lists[len(quorums) :]
+        if before != after or is_recopy:
+            if lists not in known:
+                known[lists] = _build_move(quorums, before, after)
+            if (move := known[lists]).barriers:
+                moves[PartitionId(partition)] = move
+    return moves
+
+
+def _build_move(
+    quorums: Sequence[Quorum], before: Sequence[Sequence[NodeId]], after: Sequence[Sequence[NodeId]]
+) -> _Move:
+    barriers: list[tuple[frozenset[NodeId], Quorum]] = []
+    receivers: list[NodeId] = []
+    for quorum, old, new in zip(quorums, before, after, strict=True):
+        is_recopy = quorum.is_recopy
+        if set(old) != set(new) or is_recopy:
+            barriers.append((frozenset(old), quorum))
+            receivers += sorted(node for node in new if must_copy(node, old, new, is_recopy))
+    return _Move(tuple(barriers), tuple(dict.fromkeys(receivers)))

@@ -49,9 +49,12 @@ def find_last_copies(
             quorums.setdefault((group, table.w_least), []).append(table.name)
     for (n, w), names in sorted(quorums.items()):
         tables = tuple(names)
-        for partition in map(PartitionId, range(complete.partitions)):
-            kept = {node for side in after.owners(partition, n) for node in side}
-            holders = {node for side in before.owners(partition, n) for node in side} - kept
+        rings = before.ring, before.target or before.ring, after.ring, after.target or after.ring
+        sides = zip(*(ring.list_primaries(n) for ring in rings), strict=True)
+        for index, (old, new, old_after, new_after) in enumerate(sides):
+            kept, partition = {*old_after, *new_after}, PartitionId(index)
+            if not (holders := {*old, *new} - kept):
+                continue
             owners = {*complete.preference_list(partition, n)}
             gone = owners - ((kept & up) - wiped)
             if holders & up and len(gone) >= w and not gone <= harmless:

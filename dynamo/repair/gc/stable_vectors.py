@@ -24,7 +24,8 @@ could report an applied write as not applied (design/repair.md#gc-watermarks).
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import TypeAlias
+from contextlib import suppress
+from typing import NamedTuple, TypeAlias
 
 import msgpack
 
@@ -76,6 +77,15 @@ class _TreeState:
         self.wanted, self.renewals = {**self.wanted, **dict.fromkeys(writers, 0)}, 0
 
 
+class _Stored(NamedTuple):
+    """A tree's latest metadata entry."""
+
+    actor: Actor
+    seen: SeenVector
+    wanted: SeenVector
+    floor: int
+
+
 class StableVectors:
     """The persisted seen vectors and floors of one node."""
 
@@ -99,6 +109,9 @@ class StableVectors:
         """
         self._store, self._actor, self._copies = store, actor, copies
         self._partitions = {name: _TreeState() for name in names}
+        self._factors = sorted({n for _, n in self._partitions})
+        self._stored: dict[TreeName, _Stored | None] = former._stored if former else {}
+        """Spares each later epoch a read of the store for every tree."""
         self.losses = 0
         """The number of resets due to corruption."""
         self._losses_by_partition: dict[PartitionId, int] = {}
@@ -109,7 +122,7 @@ class StableVectors:
         """Tables whose owners are changing, so that a new owner may lack any of their values."""
         self.known: set[bytes] = set()
         """Two-byte prefixes of the partitions that have a durable vector."""
-        for name in self._partitions:
+        for name in filter(self._read_meta, self._partitions):
             is_image = name[0] in image
             is_trusted = name in mine and (is_image or name[0] not in void)
             self._load(name, former, trusted=is_trusted, is_image=is_image)
@@ -222,8 +235,8 @@ class StableVectors:
 
     def record_rescan(self, partition: PartitionId) -> None:
         """Record that a partition's trees were discarded, with the hash of any lost record."""
-        for name, state in self._partitions.items():
-            if name[0] == partition and state.seen:
+        for name, state in self._list_states(partition):
+            if state.seen:
                 self.unmatched[name] = set()
 
     def forget(self, partition: PartitionId) -> None:
@@ -234,8 +247,8 @@ class StableVectors:
 
     def reset(self, partition: PartitionId) -> None:
         """Discard a partition's vectors, which are then established again."""
-        for name, state in self._partitions.items():
-            if name[0] == partition and state.seen:
+        for name, state in self._list_states(partition):
+            if state.seen:
                 self.unmatched.pop(name, None)
                 state.want(state.seen)
                 state.seen = state.durable = EMPTY_VECTOR
@@ -300,6 +313,10 @@ class StableVectors:
                 groups.setdefault(name, []).append(table)
         return groups
 
+    def _list_states(self, partition: PartitionId) -> list[tuple[TreeName, _TreeState]]:
+        names = [(partition, n) for n in self._factors]
+        return [(name, self._partitions[name]) for name in names if name in self._partitions]
+
     def _name(self, key: ItemKey) -> TreeName:
         return partition_of_key(key), self._copies.get(table_of_key(key), 0)
 
@@ -315,28 +332,29 @@ class StableVectors:
             return []
 
         value = msgpack.packb((self._actor, {**state.wanted, **seen}, state.floor))
+        self._stored[name] = _Stored(self._actor, seen, _omit(state.wanted, seen), state.floor)
         token = OnDurable(durable, needs_sync=seen is not state.durable)
         self._store.put_meta(_meta_name(name), value, token)
 
-    def _read_meta(self, name: TreeName) -> bytes:
-        """Return the stored state; empty if it is missing or corrupt."""
-        try:
-            return self._store.get_meta(_meta_name(name)) or b""
-        except CorruptData:
-            return b""
+    def _read_meta(self, name: TreeName) -> _Stored | None:
+        """Return the stored state; None if it is missing or corrupt."""
+        if name not in self._stored:
+            self._stored[name] = None
+            with suppress(CorruptData):
+                if value := self._store.get_meta(_meta_name(name)):
+                    actor, counters, floor = msgpack.unpackb(value)
+                    seen = {writer: counter for writer, counter in counters.items() if counter}
+                    self._stored[name] = _Stored(actor, seen, _omit(counters, seen), floor)
+        return self._stored[name]
 
     def _load(
         self, name: TreeName, former: StableVectors | None, *, trusted: bool, is_image: bool
     ) -> None:
         """Load one tree's state. If it is not durable yet, log it again to get the callback."""
-        value = self._read_meta(name)
-        if not value:
-            return
-        actor, stored, floor = msgpack.unpackb(value)
-        seen = {writer: counter for writer, counter in stored.items() if counter}
+        stored = self._stored[name]
+        assert stored is not None, "the tree has no stored state"
         state = self._partitions[name]
-        state.want(writer for writer in stored if writer not in seen)
-        state.floor = floor
+        actor, seen, state.wanted, state.floor = stored
         if not trusted or (actor != self._actor and not is_image):
             if seen:
                 state.want(seen)
@@ -392,6 +410,11 @@ def merge_vectors(one: SeenVector, other: SeenVector) -> SeenVector:
     """Return the pointwise maximum; `one` itself if it is unchanged."""
     more = {actor: at for actor, at in other.items() if at > one.get(actor, 0)}
     return {**one, **more} if more else one
+
+
+def _omit(writers: SeenVector, seen: SeenVector) -> SeenVector:
+    """Return a zero vector over the writers that `seen` lacks."""
+    return {writer: 0 for writer in writers if writer not in seen} or EMPTY_VECTOR
 
 
 def _meta_name(name: TreeName) -> str:

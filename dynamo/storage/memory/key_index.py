@@ -1,7 +1,7 @@
 """An ordered key set with cheap inserts: buckets by two-byte prefix, each sorted on demand.
 
 The prefix of an item key is its partition, so a bucket is small enough to sort on the event loop.
-All registers share one bucket, which a read after a few writes must not sort again.
+All registers and hints share one bucket, which is therefore never far from sorted.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -13,6 +13,9 @@ from typing import Final
 _PREFIX_BYTES: Final = 2
 _INSERTED_MAX: Final = 32
 """Up to this many new keys are inserted into a sorted bucket; for more, it is sorted again."""
+UNSORTED_KEYS: Final = 4096
+"""New keys after which they are put in order without waiting for a read. Raising it: fewer sorts,
+and a longer pause for each."""
 
 
 class KeyIndex:
@@ -38,7 +41,11 @@ class KeyIndex:
             self._buckets[prefix] = [key]
             insort(self._prefixes, prefix)
             return
-        if prefix not in self._unsorted and key < bucket[-1]:
+        if prefix in self._unsorted:
+            if len(bucket) - self._unsorted[prefix] >= UNSORTED_KEYS:
+                bucket.sort()
+                self._unsorted[prefix] = len(bucket)
+        elif key < bucket[-1]:
             self._unsorted[prefix] = len(bucket)
         bucket.append(key)
 

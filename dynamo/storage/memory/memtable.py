@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from dynamo.storage.memory.key_index import KeyIndex
+from dynamo.storage.memory.key_index import UNSORTED_KEYS, KeyIndex
 
 ENTRY_BYTES: Final = 200
 """The overhead per entry: two bytes objects and a dict slot."""
@@ -25,6 +25,8 @@ class Memtable:
             self.bytes += size - len(self.entries[key] or b"")
         else:
             self.bytes += size + len(key) + ENTRY_BYTES
+            if len(self.entries) - self._indexed >= UNSORTED_KEYS:
+                self._index_new_keys()
         self.entries[key] = record
         return size
 
