@@ -362,8 +362,9 @@ class ClusterConfig:
     nodes: tuple[NodeConfig, ...]
     tables: tuple[TableConfig, ...]
     partitions: int = 256
-    """Q: a power of two, fixed at creation. The load is even with at least 4 per node and 2 per
-    worker. Raising it balances more finely and leaves room to grow, but enlarges the ring."""
+    """Q: a power of two up to 4,096, fixed at creation. The load is even with at least 4 per node
+    and 2 per worker. Raising it balances more finely and leaves room to grow, but enlarges the
+    ring."""
     hash: str = HASH
     """Key hash function. Only the default is supported."""
     limits: Limits = field(default_factory=Limits)

@@ -30,6 +30,8 @@ CONNECT_TIMEOUT_MS_MIN = 1000
 """Lets a command connect even if --timeout-ms is very short."""
 CHANGE_TIMEOUT_MS_MIN = 5000.0
 """The same for a table, member or region command, which the cluster has to decide."""
+PLANNING_MS = 0.15
+"""What a busy node may take to plan a ring, for each member and partition."""
 
 
 @dataclass(frozen=True)
@@ -74,7 +76,9 @@ def run(
 
 def choose_change_timeout_ms(db: Database) -> float:
     """Return the timeout of a table, member or region command."""
-    return max(db._timeout_ms, CHANGE_TIMEOUT_MS_MIN)
+    ring = db.ring()
+    planning_ms = PLANNING_MS * len(ring.members) * ring.partitions
+    return max(db._timeout_ms, CHANGE_TIMEOUT_MS_MIN, planning_ms)
 
 
 def _connect(options: GlobalOptions) -> Database:

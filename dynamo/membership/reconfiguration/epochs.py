@@ -441,4 +441,7 @@ def load_epoch_state(data: bytes | None, first: Topology, founder: bool) -> Epoc
     After a disk loss the node has forgotten its promises: `founder` must be False, and `data` must
     not come from an earlier incarnation.
     """
-    return EpochState(first, founder, Acceptor()) if data is None else EpochState.decoded(data)
+    if data is not None:
+        return EpochState.decoded(data)
+    Topology.decoded(first.encoded())  # The next epoch then parses only what has changed.
+    return EpochState(first, founder, Acceptor())

@@ -18,7 +18,9 @@ writes do not claim to have seen those dots if it owns the partition again.
 See design/repair.md#former-owners.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable
+from itertools import count
 from typing import Any
 
 from dynamo.component import Decision, PacedComponent
@@ -110,33 +112,34 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         while True:
             # Once the trees are built, they hash only what this node owns.
             passed_writes = None if trees.unbuilt_count() else trees.forest.unhashed_writes
-            while not (yield from self._run_pass()):
-                pass
+            yield from self._run_pass()
             self._has_passed, self._found_ms = True, None
             yield Pause(self._interval_ms)
             while trees.forest.unhashed_writes == passed_writes:
                 yield Pause(self._interval_ms)
 
-    def _run_pass(self) -> Steps[bool]:
-        """Return whether every range was handed off. One that fails does not block the others."""
+    def _run_pass(self) -> Steps[None]:
+        """Hand off every range. One that fails waits for the others."""
         trees, partitions = self._trees, range(self._rings.ring.partitions)
         unowned = UnownedTables(self._me, self._rings, trees.copies)
         search = self._search = RangeSearch(trees, partitions, unowned.list_in)
-        is_complete, seeks = True, 0
-        while search.count_partitions_left():
-            if not trees.prefetcher.load_key_range(*search.find_bounds(), 1):
-                yield Pause(PREFETCH_RETRY_MS)
-                continue
-            if found := search.seek():
-                if (yield from self._hand_off_range(*found)):
-                    self._drop_corrupt(found)
-                else:
-                    is_complete = False
-                    yield Pause(RETRY_MS)
-            seeks += 1
-            if not seeks % RANGES_AT_ONCE:
+        failed: deque[TableRange] = deque()
+        for turn in count(1):
+            if search.count_partitions_left():
+                while not trees.prefetcher.load_key_range(*search.find_bounds(), 1):
+                    yield Pause(PREFETCH_RETRY_MS)
+                found = search.seek()
+            else:
+                found = failed.popleft() if failed else None
+            if found and (yield from self._hand_off_range(*found)):
+                self._drop_corrupt(found)
+            elif found:
+                failed.append(found)
+                yield Pause(RETRY_MS)
+            if not (failed or search.count_partitions_left()):
+                return
+            if not turn % RANGES_AT_ONCE:
                 yield Pause(PAUSE_MS)
-        return is_complete
 
     def _hand_off_range(self, partition: PartitionId, table: TableId) -> Steps[bool]:
         """Return False if an owner is unreachable, refuses a request or is silent."""

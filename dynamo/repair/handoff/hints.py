@@ -366,6 +366,8 @@ class HintStore:
         self._readdress_after = page[-1].key if page else ItemKey(b"")
         if not page:
             self._to_readdress.pop()
+            if owner in self._usage and owner not in self._members:  # it gets no delivery
+                self.drop_corrupt(owner)
 
     def _readdress_hint(self, hint: Hint, absorb: Callable[[ItemKey, bytes], object]) -> None:
         """Readdress one hint. The original stays during a change, which may be cancelled."""

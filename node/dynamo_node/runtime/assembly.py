@@ -62,7 +62,12 @@ from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.changed_settings import SettingsCheck
-from dynamo_node.runtime.directory import identify_host_boot, identify_kernel_boot, identify_place
+from dynamo_node.runtime.directory import (
+    identify_host_boot,
+    identify_kernel_boot,
+    identify_place,
+    require_supported_size,
+)
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.join import listen
 from dynamo_node.runtime.node import Node
@@ -226,6 +231,8 @@ async def _open_core(
     loop = asyncio.get_running_loop()
     store, recovery = await loop.run_in_executor(None, opener)
     try:
+        if bootstrap and recovery.fresh:
+            require_supported_size(config)
         if find_origin is None or store.get_meta(EPOCH_STATE) is not None:
             origin = Origin(build_initial_topology(build_initial_ring(config), config))
         else:

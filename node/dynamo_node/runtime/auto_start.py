@@ -31,7 +31,7 @@ from dynamo.wire import Callbacks, Hello, LinkSet
 from dynamo_node.network.loopback import describe_loopback_listener
 from dynamo_node.network.tls import NodeTls
 from dynamo_node.runtime.assembly import Origin, build_initial_ring
-from dynamo_node.runtime.directory import CannotStart
+from dynamo_node.runtime.directory import CannotStart, require_supported_size
 from dynamo_node.runtime.join import JOINING, ask, fetch_topology, greet, listen, parse_address
 from dynamo_node.runtime.node import Node
 
@@ -166,6 +166,7 @@ class AutoStart:
                     {NodeId(hello.name): _read_report(hello) for hello in hellos.values()}
                 )
             if isinstance(decision, Found):
+                require_supported_size(self._config)
                 log.info("founding the cluster", nodes=sorted(decision.zones))
                 zones, hosts = decision.zones, decision.hosts
                 nodes = [

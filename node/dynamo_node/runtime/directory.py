@@ -7,7 +7,15 @@ from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 
-from dynamo.config import LOCAL_ID, WORKER_DIRECTORY, ConfigError, check_cluster_id
+from dynamo.config import (
+    LOCAL_ID,
+    NODES_MAX,
+    SUPPORTED_PARTITIONS,
+    WORKER_DIRECTORY,
+    ClusterConfig,
+    ConfigError,
+    check_cluster_id,
+)
 from dynamo.model.types import NodeId
 from dynamo.toolkit.process.files import (
     create_directory,
@@ -149,3 +157,15 @@ def cluster_id(directory: Path, configured: str = LOCAL_ID) -> str:
             "correct the id or choose another --data",
         )
     return id
+
+
+def require_supported_size(config: ClusterConfig) -> None:
+    """Raise CannotStart if a cluster is too large to be founded. An existing one may be larger."""
+    for what, count, limit in (
+        ("partitions", config.partitions, SUPPORTED_PARTITIONS),
+        ("nodes", len(config.nodes), NODES_MAX),
+    ):
+        if count > limit:
+            raise CannotStart(
+                f"a new cluster may have up to {limit} {what}, not {count}; use fewer"
+            )

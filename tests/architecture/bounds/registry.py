@@ -343,6 +343,13 @@ OPERATIONS: tuple[Bound, ...] = (
         f"{_KERNEL_TEST}::test_scans_of_a_rebuild",
     ),
     Bound(
+        "commands that wait for a ring to be planned, and plans kept for their retries",
+        ("dynamo_node.runtime.planner:WAITING_MAX", "dynamo_node.runtime.planner:PLANS_MAX"),
+        "further commands are answered with `busy`; the oldest plan is dropped",
+        "",
+        "integration/membership/test_large_rings.py::test_waiting_commands_are_bounded",
+    ),
+    Bound(
         "commands whose disk space a node is checking",
         ("dynamo_node.runtime.space_check:CHECKS_MAX",),
         "further ones are answered with `busy`",
@@ -860,7 +867,7 @@ OTHER_LIMITS: dict[str, str] = {
     "dynamo.model.rewinds:CHANGES_PER_MS_MAX": "an assumed rate",
     "dynamo.model.cursors:NUMBER_MAX": "numeric range",
     "dynamo.membership.former_members:FORMER_MEMBERS_MAX": "names; the oldest is forgotten",
-    "dynamo.config:NODES_MAX": "members of the built-in configuration",
+    "dynamo.config:NODES_MAX": "nodes of a new or growing cluster",
     "dynamo.config:PARTITIONS_MAX": "Q, fixed at creation",
     "dynamo.coordination.writes.building.loading:COUNTER_MAX": "numeric range",
     "dynamo.membership.topology:FORMER_REGIONS_MAX": "names of former regions that are kept",

@@ -32,6 +32,14 @@ def test_invalid_cluster_sizes_are_usage_errors(sizes: str) -> None:
     assert CliRunner().invoke(app, ["growth", "--nodes", sizes]).exit_code == 2
 
 
+def test_longest_steps_are_reported_for_each_event() -> None:
+    (situation,) = run("growth", "--steps", "small")["situations"]
+    steps = situation["longest_steps"]
+    assert {"join", "deletes and tombstone GC", "remove dead node"} <= steps.keys()
+    assert all(step["node"] and step["kind"] for step in steps.values())
+    assert CliRunner().invoke(app, ["growth", "--steps", "tables+x"]).exit_code == 2
+
+
 @pytest.mark.long
 def test_real_clusters() -> None:
     (cluster,) = run("growth", "--nodes", "4", "--simulated", "", "--seconds", "0.5")["clusters"]

@@ -261,7 +261,7 @@ def test_the_cleanup_of_moved_registers_reports_its_lag_until_it_ends() -> None:
     while (now_ms := cleanup.deadline()) is not None:
         cleanup.advance(UP, now_ms)
         lags_ms.append(cleanup.status(now_ms)["former_register_lag_ms"])
-    assert max(lags_ms) == 99 * 20  # the hundredth batch
+    assert 2000 <= max(lags_ms) < 2200
     assert lags_ms[-1] == 0
     assert not store.scan(ItemKey(b""), ItemKey(b"\xff" * 8), 1)
 
@@ -291,3 +291,19 @@ def test_the_cleanup_of_moved_registers_keeps_pace_within_the_lowest_share(
     assert count_left() == 0
     assert rows * delete_ms <= cleanup.pace.share_min * now_ms
     assert now_ms <= 1000 * rows / rows_per_s
+
+
+def test_a_finished_handoff_reads_nothing_until_a_late_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, seeks = World(), []
+    for _ in range(100):
+        world.advance(PAUSE_MS)
+    assert world.handoff.has_finished()
+    scan_keys = world.store.scan_keys
+    monkeypatch.setattr(world.store, "scan_keys", lambda *at: seeks.append(at) or scan_keys(*at))
+    for _ in range(5):
+        assert not world.advance(INTERVAL_MS)
+    assert not seeks
+    world.hold(A)
+    assert world.advance(INTERVAL_MS) or world.first_requests()

@@ -26,6 +26,7 @@ from dynamo.records.codec import DIGEST_BYTES, decode_record
 from dynamo.repair.handoff.hints import (
     HINTS_FULL,
     READDRESSING,
+    RECOUNTED_HINTS,
     Hint,
     HintUsage,
     LocalCopies,
@@ -319,3 +320,29 @@ def test_local_write_sets_the_forgot_flag() -> None:
     assert world.tokens()[-1] == 9
     assert world.hints.held(key, (N1, N2)) == record_of("x", 1)
     world.validate()
+
+
+def test_a_corrupt_hint_among_many_is_counted_until_the_others_are_delivered() -> None:
+    world = HintHolder()
+    keys = [key_of(b"%d" % number) for number in range(RECOUNTED_HINTS + 2)]
+    for key in keys:
+        world.keep(N1, key, record_of("x", 1))
+    world.damage(hint_key(N1, keys[0]))
+    world.hints.drop_corrupt(N1)
+    assert world.hints.count() == len(keys)
+    for key in keys[1:]:
+        assert world.hints.delivered(Hint(N1, key, record_of("x", 1)))
+    world.hints.validate()
+    world.hints.drop_corrupt(N1)
+    assert (world.hints.kept(), world.metrics.hints_lost) == ({}, 1)
+
+
+def test_the_corrupt_hint_of_a_removed_owner_is_dropped() -> None:
+    world, key, removed = HintHolder(), key_of(b"a"), NodeId("gone")
+    world.hints.take(Hint(removed, key, record_of("x", 1)), b"", None)
+    world.rings = Rings(RING, moved=True)
+    world.hints = world.opened()
+    world.damage(hint_key(removed, key))
+    while world.hints.needs_readdressing():
+        world.hints.readdress(lambda key, record: None)
+    assert world.hints.owed() == 0

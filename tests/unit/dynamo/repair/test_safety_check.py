@@ -19,7 +19,7 @@ from dynamo.metrics import Metrics
 from dynamo.model.types import Actor, NodeId, PartitionId
 from dynamo.records.record import RetryWindow
 from dynamo.repair.anti_entropy.trees import MerkleStore
-from dynamo.repair.gc.safety_check import GcSafetyCheck
+from dynamo.repair.gc.safety_check import STEP_SEEKS, GcSafetyCheck
 from dynamo.repair.gc.stable_vectors import ALL_DOTS
 from dynamo.repair.handoff.hints import Hint, HintStore
 from dynamo.ring.joint import Rings
@@ -155,3 +155,14 @@ def test_local_hint_blocks_clearing() -> None:
     assert world.check.cleared() == {NAME: {}}
     assert world.hints.take(Hint(N2, key_of(b"a"), record_of("x", 1)), b"", None)
     assert world.check.cleared() == {}
+
+
+def test_a_long_request_is_answered_in_steps_with_what_is_stored_then() -> None:
+    world, last = World(N3), PartitionId(511)
+    places = tuple((partition, 2, ()) for partition in range(512))
+    sent = world.check.on_request(N1, GcSafetyRequest(GC_SAFETY_REQUEST, 9, 3, places), 0.0)
+    assert len(sent[0].message.places) <= STEP_SEEKS // 2
+    world.trees.put(key_of(b"late", last), record_of("x", 1), None)
+    while world.check.has_unanswered():
+        sent += world.check.continue_answers(len(sent))
+    assert [place[0] for send in sent for place in send.message.places] == [*range(last)]

@@ -207,6 +207,24 @@ def test_replay_keeps_the_writes_of_a_key_on_each_side_of_a_layout_change() -> N
     assert replayed.combined_root(partition) == written.combined_root(partition) == 4 ^ 8
 
 
+def test_many_tables_take_one_journal_entry_and_are_saved_by_a_snapshot() -> None:
+    partition, key = PartitionId(1), item_key(PartitionId(1), TableId(1), b"key", b"")
+    written, replayed = forest.Forest(on_logged=lambda: None), forest.Forest()
+    few = build_layout({TableId(1): 3})
+    many = build_layout({TableId(table): 3 for table in range(1, 1001)})
+    for layout, delta in (few, 1), (many, 2):
+        written.set_layout(partition, layout)
+        written.change(key, delta)
+    assert written.count_changes() == 4
+    replayed.replay(written.take_journal(), [key])
+    assert replayed.partitions() == []
+    written.finish_scans()
+    assert written.wants_snapshot
+    replayed.restore(written.snapshot(7)(), 7)
+    assert replayed.layout(partition).tables == many.tables
+    assert replayed.combined_root(partition) == 1 ^ 2
+
+
 @patches_core
 def test_trees_of_format_1_are_kept_and_the_audit_adds_their_sketches(
     history: TreeHistory, monkeypatch: pytest.MonkeyPatch
