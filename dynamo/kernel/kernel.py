@@ -353,6 +353,10 @@ class Kernel:
         """Return the partitions still being rebuilt."""
         return self.components.rebuild.missing_partitions()
 
+    def describe_members(self) -> Any:
+        """Return only the `members` of `status`, which is far cheaper."""
+        return self.swim.status(self._time.now.monotonic_ms)["members"]
+
     def status(self) -> dict[str, Any]:
         """Return the node's status as of the latest event."""
         state = self.state

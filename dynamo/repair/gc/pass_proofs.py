@@ -58,10 +58,8 @@ class TombstoneGcWithPasses(TombstoneGc):
     ) -> list[Decision]:
         effects = super()._on_safety_response(source, response, now)
         names = [(PartitionId(partition), n) for partition, n, _ in response.places]
-        for name, dots in self._safety_check.cleared(
-            filter(self._candidates.__contains__, names)
-        ).items():
-            if name not in self._confirmed:
+        for name, dots in self._safety_check.cleared(names).items():
+            if name in self._candidates and name not in self._confirmed:
                 self._confirmed[name] = now.monotonic_ms, dots
                 self._request_passes(name, now.monotonic_ms, self._up)
         return effects

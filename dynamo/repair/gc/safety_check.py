@@ -162,7 +162,8 @@ class GcSafetyCheck:
         """
         found: dict[TreeName, SeenVector] = {}
         for name in self._confirmations if names is None else names:
-            confirmed, asked = self._confirmations.get(name, {}), self.of(name)
+            confirmed = self._confirmations.get(name, {})
+            asked = self.of(name) if confirmed else []
             is_complete = len(confirmed) == len(asked) > 0 and all(at in confirmed for at in asked)
             if is_complete and not self._has_hints(name):
                 found[name] = {

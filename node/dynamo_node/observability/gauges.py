@@ -2,7 +2,7 @@
 
 import math
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import get_args
 
 import msgspec
@@ -44,8 +44,13 @@ class NodeGauges:
         )
         archives = status.get("archives", {}).values()
         typed, uptime_s = msgspec.convert(status, NodeStatus), time.monotonic() - self._started_s
-        groups = [(name, group) for group in typed.copies for name in group.tables]
         lags_s = read_lags_s(self._node, status)
+
+        def by_table[T](measure: Callable[[CopyGroup], T]) -> tuple[tuple[str, T], ...]:
+            """Measure each group once, because that visits all its partitions."""
+            values = [(group.tables, measure(group)) for group in typed.copies]
+            return tuple((name, value) for names, value in values for name in names)
+
         return NodeState(
             status["operations_in_flight"],
             status["repairs_queued"],
@@ -58,13 +63,9 @@ class NodeGauges:
             sum(status["hints"].values()),
             status["hints_bytes"],
             max((key["share"] for key in status["hottest"]), default=0.0),
-            unconfirmed_partitions=tuple(
-                (at, _count_unconfirmed(typed, each)) for at, each in groups
-            ),
-            compared_age_seconds=tuple(
-                (at, typed.measure_uncompared_ms(each) / 1000) for at, each in groups
-            ),
-            swept_age_seconds=tuple((at, each.measure_unswept_s(uptime_s)) for at, each in groups),
+            unconfirmed_partitions=by_table(lambda group: _count_unconfirmed(typed, group)),
+            compared_age_seconds=by_table(lambda group: typed.measure_uncompared_ms(group) / 1000),
+            swept_age_seconds=by_table(lambda group: group.measure_unswept_s(uptime_s)),
             longest_expiry_lag_seconds=max(lags_s.get(name, 0.0) for name in EXPIRY_JOBS),
             background_lag_seconds=tuple(lags_s.items()),
             background_lag_limit_seconds=tuple((name, find_job(name).limit_s) for name in lags_s),
@@ -124,7 +125,7 @@ class NodeGauges:
 
     def members(self) -> Iterator[MemberState]:
         """Yield this node's view of each other member."""
-        for name, view in self._node.kernel.status()["members"].items():
+        for name, view in self._node.kernel.describe_members().items():
             yield MemberState(name, view["state"], view["answers"], view["clock_ahead_ms"])
 
     def tls(self) -> TlsState:

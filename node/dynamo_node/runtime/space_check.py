@@ -124,10 +124,10 @@ class SpaceCheck:
     async def _find_error(
         self, moves: dict[str, TableMove], disks: dict[NodeId, Disk], holders: list[Ask]
     ) -> DynamoError | None:
-        estimate = partial(run_aside, estimate_space, moves, disks)  # tables x nodes
-        if not _list_doubtful(await estimate({})):
+        estimate = partial(estimate_space, moves, disks)  # It visits every table on every node.
+        if not _list_doubtful(await run_aside(estimate, dict[str, float]())):
             return None
-        spaces = await estimate(await fetch_partition_bytes(holders, COUNT_WAIT_S))
+        spaces = await run_aside(estimate, await fetch_partition_bytes(holders, COUNT_WAIT_S))
         if shortage := describe_shortage(spaces):
             return InvalidRequest(shortage)
         if doubtful := _list_doubtful(spaces):

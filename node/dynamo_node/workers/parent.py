@@ -3,8 +3,6 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from prometheus_client import generate_latest
-
 from dynamo.errors import Failure
 from dynamo.membership.topology import Topology
 from dynamo.model.workers import index_of
@@ -15,6 +13,7 @@ from dynamo.toolkit.process.workers.pool import METRICS, STATE
 from dynamo.toolkit.process.workers.shared_buckets import SharedBuckets
 from dynamo.toolkit.process.workers.watchdog import Watchdog
 from dynamo_node.observability.logs import LogFormat, LogLevel
+from dynamo_node.observability.scrape import render_metrics
 from dynamo_node.runtime.assembly import Origin
 from dynamo_node.runtime.node import Node
 
@@ -51,12 +50,11 @@ class Parent:
         """Answer the first worker's questions until cancelled."""
         share_rate_limits(node, self._buckets)
         registry, index = node.status.build_registry(), index_of(node.me)
-        await self._channel.answer(
-            {
-                STATE: lambda: read_state(node),
-                METRICS: lambda: add_worker_label(generate_latest(registry), index),
-            }
-        )
+
+        async def scrape() -> bytes:
+            return add_worker_label(await render_metrics(registry), index)
+
+        await self._channel.answer({STATE: lambda: read_state(node), METRICS: scrape})
 
 
 def read_state(node: Node) -> WorkerState:

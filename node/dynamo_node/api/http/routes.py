@@ -13,7 +13,7 @@ from http import HTTPStatus
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from dynamo.errors import Unauthenticated, Unavailable
@@ -22,6 +22,7 @@ from dynamo_node.api.callers import read_credentials
 from dynamo_node.api.console.access import is_encrypted, read_identity
 from dynamo_node.api.console.app import build_console
 from dynamo_node.api.node_api import ServedNode
+from dynamo_node.observability.scrape import render_metrics
 
 BODY_BYTES_MAX = 32 << 10
 """The sign-in form holds the link to return to."""
@@ -42,7 +43,7 @@ async def start_application(
     async def serve_metrics(request: web.Request) -> web.Response:
         if guard is not None and guard.is_active:
             _authenticate_scraper(request, guard)
-        text = generate_latest(registry)
+        text = await render_metrics(registry)
         if merge_metrics is not None:
             text = await merge_metrics(text)
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE_LATEST})
