@@ -22,6 +22,7 @@ OPTIONAL = {
     "Governor.read_clock_ms": "a component outside a scheduler has a governor that times nothing",
     "ReconfigurationManager.admit": "the space check is optional; an embedded store has none",
     "Forest.on_clear": "recovery clears trees before an epoch's `MerkleTrees` exist",
+    "ReconfigurationManager.find_planner": "the simulator plans within the step",
     "MerkleTrees.on_rescan": "the trees of registers have no stable vectors to notify",
 }
 
