@@ -30,7 +30,7 @@ CONNECT_TIMEOUT_MS_MIN = 1000
 """Lets a command connect even if --timeout-ms is very short."""
 CHANGE_TIMEOUT_MS_MIN = 5000.0
 """The same for a table, member or region command, which the cluster has to decide."""
-PLANNING_MS = 0.15
+PLANNING_MS = 0.05
 """What a busy node may take to plan a ring, for each member and partition."""
 
 
