@@ -62,12 +62,18 @@ from dynamo_node.recovery.erasure import RecoveredStores
 from dynamo_node.recovery.quarantine import list_stores
 from dynamo_node.recovery.reinstate import reinstate_registers
 from dynamo_node.runtime.changed_settings import SettingsCheck
-from dynamo_node.runtime.directory import identify_host_boot, identify_kernel_boot, identify_place
+from dynamo_node.runtime.directory import (
+    identify_host_boot,
+    identify_kernel_boot,
+    identify_place,
+    require_supported_size,
+)
 from dynamo_node.runtime.engines import mark_suspect, open_store
 from dynamo_node.runtime.join import listen
 from dynamo_node.runtime.node import Node
 from dynamo_node.runtime.older_store import is_below_floor, require_whole_cluster
 from dynamo_node.runtime.peering import keep_linked
+from dynamo_node.runtime.planner import BackgroundPlanner
 from dynamo_node.runtime.space_check import SpaceCheck
 from dynamo_node.runtime.status import LocalStatus, budget_of
 from dynamo_node.runtime.storage_driver import StorageDriver
@@ -190,6 +196,7 @@ async def running_node(
         core.diagnostics.configure_log = load.configure_log
         if embed is None:
             await stack.enter_async_context(SpaceCheck(node))
+            await stack.enter_async_context(BackgroundPlanner(node))
         limits = _build_link_limits(config, me, budget)
         relays = await stack.enter_async_context(Relays(node, discovery, limits, budget.relays))
         callbacks = _announce_roster(_build_callbacks(node, me.shaping), roster)
@@ -234,6 +241,8 @@ async def _open_core(
     loop = asyncio.get_running_loop()
     store, recovery = await loop.run_in_executor(None, opener)
     try:
+        if bootstrap and recovery.fresh:
+            require_supported_size(config)
         state = store.get_meta(EPOCH_STATE)
         if find_origin is None or state is not None:
             ring = None if state is None else EpochState.decoded(state).topology.ring
