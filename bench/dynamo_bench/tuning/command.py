@@ -168,9 +168,6 @@ def tune(
         refuse_options(context, ("accept_loss",), "applies to a failure; add --survive")
     if not seeds or nodes or zones:
         refuse_options(context, ("rate",), "needs a running cluster, without --nodes and --zones")
-        if not survive:
-            problem = "without a running cluster, it can only rehearse a failure; add --survive"
-            refuse_options(context, ("trial",), problem)
     if sweep:
         warn_unused(context, ("n",), "the sweep sets N")
     else:
@@ -212,6 +209,9 @@ def tune(
     )
     if trial and requirements.tolerance and requirements.tolerance.nodes_or_zones:
         question = question._replace(rehearsal_s=choose_phase_s(seconds))
+    elif not seeds or nodes or zones:
+        problem = "on a planned cluster, it can only rehearse a failure; add --survive 1-node"
+        refuse_options(context, ("trial",), problem)
     if seeds:
         refuse_options(context, ("rtt",), "--seeds measures the round trips")
         trial_s = seconds if is_given(context, "seconds") else demand.options.get("duration")

@@ -15,6 +15,7 @@ from dynamo_bench.tuning.live.rehearsing import COUNTS, RehearsalReport
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.rehearsal.chart import Lane, plot_outage
 from dynamo_bench.tuning.reports.page import (
+    render_code,
     render_figure,
     render_heading,
     render_list,
@@ -34,10 +35,11 @@ def render_handout(advice: Recommendation, table: str) -> str:
     other = advice.present if advice.command else advice.alternative
     parts = [render_paragraph(f"Settings for {table}", muted=True)]
     if advice.next_step:
-        parts += map(render_paragraph, advice.next_step.describe(quote="`"))
-    else:
-        keep = "No other settings that qualify are measurably faster."
-        parts.append(render_paragraph(f"`{advice.command}`" if advice.command else keep))
+        parts += map(render_paragraph, advice.next_step.describe())
+    if advice.action:
+        parts.append(render_code(advice.action))
+    elif advice.proposed:
+        parts.append(render_paragraph("No other settings that qualify are measurably faster."))
     charts = [*render_charts(advice.sides, advice.ranking)]
     if advice.rehearsal:
         parts += _render_rehearsal(advice.rehearsal, advice.sides)
@@ -81,13 +83,15 @@ def _render_rehearsal(report: RehearsalReport, sides: Sequence[Side]) -> Iterato
             for each in verdicts
         ]
         caption = (
-            "Requests to a local copy of the cluster, by when they began. No real node stopped."
+            "Requests to a local copy of the cluster, by when they began. None began during a gap. "
+            "No real node stopped."
         )
         chart = partial(plot_outage, lanes, outage.name, rehearsal.phase_s)
         yield render_figure(f"outage{at}", f"Without {outage.name}", caption, chart)
     headers, *rows = report.list_rows(has_latencies=True)
     caption = (
-        f"Each pair is {COUNTS}. The latencies are the copy's in the outage, not the cluster's."
+        f'The counts are "{COUNTS}". Stale reads include those provoked at the kill, which the '
+        "chart omits. The latencies are the copy's in the outage, not the cluster's."
     )
     yield render_table(headers, rows, caption, text_columns=(0, 1, 2))
 

@@ -19,8 +19,8 @@ from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.comparison import format_command, format_settings, list_settings
 from dynamo_bench.tuning.live.layouts import Layout, find_layout, plan_layout, resize
 from dynamo_bench.tuning.live.question import Question
-from dynamo_bench.tuning.live.rehearsing import FAILED
-from dynamo_bench.tuning.live.selection import propose
+from dynamo_bench.tuning.live.rehearsing import FAILED, RehearsalReport
+from dynamo_bench.tuning.live.selection import is_confirmed, propose
 from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.regions.advice import count_regions_needed, list_losses
 from dynamo_bench.tuning.requirements import (
@@ -49,24 +49,34 @@ class NextStep(NamedTuple):
     """What `best` achieves, as a clause."""
     command: str | None = None
     """Applies `best`; None if that is the present settings."""
+    entry: str | None = None
+    """Without a cluster: the entry of `best` for cluster.yml, which takes the command's place."""
 
-    def describe(self, quote: str = "") -> Iterator[str]:
-        """`quote` encloses the command."""
+    def describe(self) -> Iterator[str]:
         for at, change in enumerate(self.changes):
             yield f"{'Or' if at else 'Next step:'} {change}."
         if self.best:
             verb = "use" if self.command else "keep"
             yield f"Best for now: {verb} {format_settings(self.best.config)}, which {self.goal}."
-        if self.command:
-            yield f"{quote}{self.command}{quote}"
 
     def as_json(self) -> dict[str, Any]:
-        best = self.best and list_settings(self.best.config)
-        return {"changes": self.changes, "best": best, "goal": self.goal, "command": self.command}
+        return {
+            "changes": self.changes,
+            "best": self.best and list_settings(self.best.config),
+            "goal": self.goal,
+            "command": None if self.entry else self.command,
+            "cluster_yml": self.entry,
+        }
 
 
-def find_next_step(live: LiveCluster, ranking: Ranking, question: Question) -> NextStep:
+def find_next_step(
+    live: LiveCluster, ranking: Ranking, question: Question, rehearsal: RehearsalReport | None
+) -> NextStep:
     """`ranking` has no candidate that qualifies."""
+    failure = _find_failure(question.requirements)
+    if not SurvivalAnalysis(live.report).can_check(failure):
+        reason = f"the cluster has too many sets of {failure.describe()} to check"
+        return NextStep([f"ask about a smaller failure or cluster, because {reason}"])
     survivors = _list_survivors(live, ranking, question)
     if closest := find_closest(live, ranking, question):
         changes = [_describe_concession(closest, question.requirements)]
@@ -77,7 +87,10 @@ def find_next_step(live: LiveCluster, ranking: Ranking, question: Question) -> N
         change = "rehearse other candidates, chosen with --n or --stale; all those tried failed"
         step = NextStep([change])
     else:
-        changes = [*islice(_list_cluster_changes(live, question), 1), *_accept_loss(live, question)]
+        changes = [
+            *islice(_list_cluster_changes(live, question), 1),
+            *_accept_loss(live, question, rehearsal),
+        ]
         step = NextStep(changes or ["ask for a smaller failure"], *_find_fallback(live, question))
     if step.best is None or (live.exists and step.best.config == live.table.config):
         return step
@@ -91,15 +104,22 @@ def find_closest(live: LiveCluster, ranking: Ranking, question: Question) -> Can
 
     def measure_distance(each: Candidate) -> tuple[bool, bool, int, float, bool]:
         excess = max(_find_excess(each, requirements).values(), default=0.0)
-        is_risky = each.config.w == 1 and requirements.tolerance is None
+        has_one_copy = each.config.w == 1 and requirements.tolerance is None
         is_modelled = each.choice.source == "model"
-        return is_modelled, is_risky, len(each.lacks), excess, each.config != present.config
+        return is_modelled, has_one_copy, len(each.lacks), excess, each.config != present.config
+
+    def is_risky(each: Candidate) -> bool:
+        """Staler quorums count only if they would qualify with looser limits on latency."""
+        if not evidence.find_risk(each.config, present):
+            return False
+        is_stale = each.staleness.is_exceeded or {CAN_BE_STALE, UNBOUNDED} & {*each.lacks}
+        return bool(is_stale) or not is_confirmed(live, each, present, question)
 
     usable = [
         each
         for each in _list_survivors(live, ranking, question)
         if not any(lack == NOT_TRIED or lack.startswith(FAILED) for lack in each.lacks)
-        and not evidence.find_risk(each.config, present)
+        and not is_risky(each)
         and isfinite(each.ranked.weigh_p99_ms(0.5))
     ]
     return min(usable, key=measure_distance, default=None)
@@ -170,15 +190,16 @@ def _list_cluster_changes(live: LiveCluster, question: Question) -> Iterator[str
         yield _describe_regional_change(live, question)
         return
     now, conceded = find_layout(live.report), []
+    failure = _find_failure(question.requirements)
     layouts = (
         each
-        for each in _list_layouts(now, _find_failure(question.requirements))
+        for each in _list_layouts(now, failure)
         if _can_survive(plan_layout(live.report, each), live.table.config, question)
     )
     for layout in islice(layouts, LAYOUTS_RANKED):
         planned = resize(live, layout)
         ranking, best = propose(planned, question)
-        change = _describe_growth(live, now, layout)
+        change = _describe_growth(live, now, layout, failure)
         if best:
             yield f"{change}; on {layout.describe()}, {format_settings(best.config)} qualifies"
         elif closest := find_closest(planned, ranking, question):
@@ -211,7 +232,9 @@ def _can_survive(report: ClusterReport, table: TableConfig, question: Question) 
     )
 
 
-def _describe_growth(live: LiveCluster, now: Layout, layout: Layout) -> str:
+def _describe_growth(
+    live: LiveCluster, now: Layout, layout: Layout, failure: FaultTolerance
+) -> str:
     def count(noun: str, before: int, after: int) -> str:
         if after == before + 1:
             return f"a {_ORDINALS.get(after, 'further')} {noun}"
@@ -221,7 +244,9 @@ def _describe_growth(live: LiveCluster, now: Layout, layout: Layout) -> str:
     if impaired := live.report.of_workers.list_impaired():
         changes.append(f"bring back {', '.join(impaired)}")
     if layout.nodes > now.nodes:
+        hosts = " on a new host" if layout.nodes == now.nodes + 1 else ", each on a new host"
         changes.append(f"add {count('node', now.nodes, layout.nodes)}")
+        changes[-1] += hosts * (failure.unit == "host")
     if layout.zones > now.zones:
         changes.append(f"use {count('zone', now.zones, layout.zones)}")
     return " and ".join(changes) or "give each node a host of its own"
@@ -235,11 +260,14 @@ def _describe_regional_change(live: LiveCluster, question: Question) -> str:
     return f"give each region {2 * count + 1} {'node' if unit == 'region' else unit}s that are up"
 
 
-def _accept_loss(live: LiveCluster, question: Question) -> Iterator[str]:
+def _accept_loss(
+    live: LiveCluster, question: Question, rehearsal: RehearsalReport | None
+) -> Iterator[str]:
     requirements = question.requirements
     if requirements.tolerance and not requirements.accepts_loss:
         available = question._replace(requirements=requirements._replace(accepts_loss=True))
-        if best := propose(live, available)[1]:
+        best = propose(live, available)[1]
+        if best and not (rehearsal and rehearsal.disproves(best.config, available.requirements)):
             yield (
                 "accept losing the newest writes (--accept-loss); then "
                 f"{format_settings(best.config)} qualifies"

@@ -29,14 +29,14 @@ def list_notes(
 ) -> list[str]:
     """Return them with the most important first. `caveats` are those of the rehearsal."""
     tried = [each for each in ranking.candidates if each.choice.probed]
-    staleness = [*_explain_staleness(ranking, best, tried, question.requirements.stale)]
+    staleness = [*_explain_staleness(live, ranking, best, tried, question.requirements.stale)]
     notes = [
         " ".join([*_explain_cluster(live, question), *caveats]),
         *staleness[:1],
         f"{OWN_WRITES_WARNING}." if best and not evidence.has_overlap(best.config) else "",
         scarcity,
         *_explain_shortfalls(size),
-        *_explain_ties(best, rivals, question),
+        *_explain_ties(live, best, rivals, question),
         *_explain_medians(best),
         question.demand.describe() if live.is_measured else "",
         size.compare_rate(question.demand.rate) if size else "",
@@ -64,7 +64,10 @@ def _explain_cluster(live: LiveCluster, question: Question) -> Iterator[str]:
     if live.report.rings.ring.holders == 1:
         yield "With one node, N=R=W=1 is the only choice."
     if live.is_measured and live.is_planned:
-        yield "New and moved nodes are assumed to have their own hosts, and the others' delays."
+        yield (
+            "The plan assumes that each `host` is a separate machine, and that new and moved nodes "
+            "have their own hosts and the others' delays."
+        )
     if live.is_measured and not live.exists:
         kind = "strong table" if question.strong else "table"
         yield f"There is no {kind} {question.table}; this is for a new one."
@@ -73,6 +76,7 @@ def _explain_cluster(live: LiveCluster, question: Question) -> Iterator[str]:
 
 
 def _explain_staleness(
+    live: LiveCluster,
     ranking: Ranking,
     best: Candidate | None,
     tried: Sequence[Candidate],
@@ -82,7 +86,8 @@ def _explain_staleness(
     risks = {evidence.UNCONFIRMED, evidence.STALER}
     if not (tried and limit) and any(risks & {*each.lacks} for each in ranking.rows):
         step = "confirm the limit" if limit else "state a limit (--stale) and confirm it"
-        yield f"For staler but faster quorums, {step} with --trial on the cluster."
+        step = f"{step} with --trial on the cluster" if live.is_measured else "pass --stale"
+        yield f"For staler but faster quorums, {step}."
     rejected = {each.config for each in ranking.candidates if each.lacks}
 
     def rate_interest(each: Candidate) -> tuple[bool, bool, bool]:
@@ -125,14 +130,14 @@ def _explain_medians(best: Candidate | None) -> Iterator[str]:
 
 
 def _explain_ties(
-    best: Candidate | None, rivals: Sequence[Candidate], question: Question
+    live: LiveCluster, best: Candidate | None, rivals: Sequence[Candidate], question: Question
 ) -> Iterator[str]:
     if best and rivals:
         others = "; ".join(format_settings(each.config) for each in rivals[:RIVALS_SHOWN])
         others += "; …" * (len(rivals) > RIVALS_SHOWN)
         remedy = "raise --rate or --seconds" if question.trial else "use --trial"
+        remedy = "retry after more traffic" if best.overall or live.is_planned else remedy
         remedy = "sweep for longer" if best.choice.source == "sweep" else remedy
-        remedy = "retry after more traffic" if best.overall else remedy
         yield (
             f"The measurements are too noisy to rank {format_settings(best.config)} against "
             f"{others}. For more samples, {remedy}."

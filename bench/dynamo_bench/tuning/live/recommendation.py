@@ -87,10 +87,16 @@ class Recommendation(NamedTuple):
         return [side for side in (self.present, other) if side]
 
     @property
+    def action(self) -> str:
+        """The command or cluster.yml entry that applies the advice; empty if nothing changes."""
+        advice = self.next_step or self
+        return (advice.entry or advice.command or "").rstrip()
+
+    @property
     def verdict(self) -> str:
         if self.next_step:
-            return "\n".join(self.next_step.describe())
-        return (self.entry or self.command or "Keep the present settings.").rstrip()
+            return "\n".join([*self.next_step.describe(), self.action]).rstrip()
+        return self.action or "Keep the present settings."
 
     @property
     def headline(self) -> str:
@@ -117,7 +123,7 @@ class Recommendation(NamedTuple):
             "present": self.present and self.present.as_json(),
             "proposed": self.proposed and self.proposed.as_json(),
             "too_close": [comparison.list_settings(each.config) for each in self.rivals],
-            "command": self.command,
+            "command": None if self.entry else self.command,
             "load": self.demand.as_json(),
             "trial": rates,
             "notes": self.notes,
@@ -159,13 +165,19 @@ async def recommend_planned(live: LiveCluster, question: Question) -> Recommenda
     """Advise without a cluster. Raises BadParameter, CannotMeasure or DynamoError."""
     ranking = selection.rank(live, question)
     advice = _conclude(live, ranking, question, await _rehearse(live, ranking, question))
-    if advice.proposed is None:
-        return advice
-    choice = advice.proposed.candidate.choice
-    entry = read_entry(question.table)
-    if entry is None and live.table.config.is_strong:
-        return advice._replace(entry=advice.definition)
-    return advice._replace(entry=format_table_config(choice, question.table, entry))
+    step = advice.next_step
+    if advice.proposed:
+        return advice._replace(entry=_format_entry(advice.proposed.candidate, question.table))
+    if step and step.best:
+        step = step._replace(entry=_format_entry(step.best, question.table))
+    return advice._replace(next_step=step)
+
+
+def _format_entry(candidate: Candidate, table: str) -> str:
+    entry = read_entry(table)
+    if entry is None and candidate.config.is_strong:
+        return comparison.format_definition(candidate.config)
+    return format_table_config(candidate.choice, table, entry)
 
 
 async def _rehearse(live: LiveCluster, ranking: Ranking, question: Question) -> _Tests:
@@ -214,7 +226,7 @@ def _conclude(
 
     command = strict_command = other = next_step = None
     if best is None:
-        next_step = find_next_step(live, ranking, question)
+        next_step = find_next_step(live, ranking, question, tests.rehearsal)
         other = describe("best for now", next_step.best) if next_step.command else None
     elif present and best.config == present.config:
         other = describe("alternative", next(iter(selection.list_others(qualified, best)), None))

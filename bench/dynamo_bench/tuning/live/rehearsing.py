@@ -1,7 +1,7 @@
 """Rehearses the failure that a table must survive, and sets the results beside the prediction."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from math import comb, inf
+from math import inf
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -14,14 +14,14 @@ from dynamo_bench.tuning.live.candidates import Candidate
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.comparison import format_settings, list_settings
 from dynamo_bench.tuning.live.question import Question
-from dynamo_bench.tuning.live.survival import COMBINATIONS_MAX, SurvivalAnalysis
+from dynamo_bench.tuning.live.survival import SurvivalAnalysis
 from dynamo_bench.tuning.pbs.measured import pool_sparse
 from dynamo_bench.tuning.pbs.report import format_figure
 from dynamo_bench.tuning.rehearsal.local_copy import COPY_NODES_MAX, Blueprint
 from dynamo_bench.tuning.rehearsal.outages import list_outages
 from dynamo_bench.tuning.rehearsal.results import JUDGED, Outcome, Rehearsal
 from dynamo_bench.tuning.rehearsal.run import PHASE_S, Script, rehearse
-from dynamo_bench.tuning.requirements import UNITS, FaultTolerance
+from dynamo_bench.tuning.requirements import UNITS, FaultTolerance, Requirements
 
 FAILED = "rehearsal: "
 """Precedes what a candidate lacks because of the rehearsal."""
@@ -59,6 +59,11 @@ class RehearsalReport(NamedTuple):
         problems = self._find_observed(candidate.config).values()
         return candidate._replace(lacks=(*candidate.lacks, *(FAILED + each for each in problems)))
 
+    def disproves(self, table: TableConfig, requirements: Requirements) -> bool:
+        """Return whether the table was rehearsed, and would also have failed these requirements."""
+        outcomes = (each.outcome for each in self.verdicts if each.table == table)
+        return any(each.find_problems(requirements) for each in outcomes)
+
     def drop_disproved(
         self, table: TableConfig, survived: Sequence[FaultTolerance]
     ) -> list[FaultTolerance]:
@@ -78,7 +83,7 @@ class RehearsalReport(NamedTuple):
         headers += ["stale reads", "partial reads"]
         rows = [headers + ["copy's read, write p99 ms"] * has_latencies]
         for table, predicted, observed, outcome in self.verdicts:
-            counts = [
+            counts: list[list[int | None]] = [
                 [outcome.count_requests(at, "failed_reads") for at in JUDGED],
                 [outcome.count_requests(at, "failed_writes") for at in JUDGED],
                 [*map(outcome.count_lost, JUDGED)],
@@ -86,7 +91,7 @@ class RehearsalReport(NamedTuple):
                 [outcome.count_requests(at, "partial_reads") for at in JUDGED],
             ]
             row = [format_settings(table), _name_kinds(predicted), _name_kinds(observed)]
-            row += ["/".join(map(str, pair)) for pair in counts]
+            row += ["/".join("-" if n is None else str(n) for n in pair) for pair in counts]
             log = outcome.observations[0].phases["outage"]
             p99s_ms = log.find_p99_ms(is_write=False), log.find_p99_ms(is_write=True)
             latencies = ", ".join(format_figure(each, ".0f") for each in p99s_ms)
@@ -125,7 +130,7 @@ async def rehearse_candidates(
     nodes, domains = {*blueprint.ring.names}, analysis.list_domains(unit)
     if len(nodes) > COPY_NODES_MAX:
         raise CannotRehearse(f"a copy has at most {COPY_NODES_MAX} nodes; try --nodes with fewer")
-    if not domains or comb(len(domains), count) > COMBINATIONS_MAX:
+    if not domains or not analysis.can_check(tolerance):
         raise CannotRehearse(f"the cluster has {len(domains) or 'no'} {unit}s")
     if live.report.rings.target is not None:
         raise CannotRehearse("the cluster's ring is changing")

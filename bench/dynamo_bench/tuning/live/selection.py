@@ -57,6 +57,16 @@ def reject_unconfirmed(live: LiveCluster, ranking: Ranking, question: Question) 
     return ranking.revise(lambda each: evidence.require_confirmation(each, own, limit))
 
 
+def is_confirmed(
+    live: LiveCluster, candidate: Candidate, present: Candidate, question: Question
+) -> bool:
+    """Return whether `reject_unconfirmed` would pass the candidate if it lacked nothing else."""
+    limit = question.requirements.stale
+    if limit and not live.is_measured:
+        return True
+    return not evidence.require_confirmation(candidate._replace(lacks=()), present, limit).lacks
+
+
 def propose(live: LiveCluster, question: Question) -> tuple[Ranking, Candidate | None]:
     """Return the ranking and the proposal as they are without a trial."""
     ranking = reject_unconfirmed(live, rank(live, question), question)

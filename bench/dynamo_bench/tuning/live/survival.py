@@ -28,6 +28,11 @@ class SurvivalAnalysis:
         self._cluster, self._domains = cluster.of_workers, list_domains(cluster)
         self.impaired = self._cluster.list_impaired()
 
+    def can_check(self, tolerance: FaultTolerance) -> bool:
+        """Return whether there are few enough ways for this failure to happen."""
+        domains = sum(each.kind == tolerance.unit for each in self._domains)
+        return comb(domains, tolerance.nodes_or_zones) <= COMBINATIONS_MAX
+
     def find_problems(self, table: TableConfig, tolerance: FaultTolerance) -> list[str]:
         """Name a loss that takes acknowledged writes, and one that stops the table, if any does."""
         return [*self.classify_problems(table, tolerance).values()]
@@ -42,7 +47,7 @@ class SurvivalAnalysis:
         domains = [each for each in self._domains if each.kind == unit]
         if count and not domains:
             return {"stops": f"the cluster has no {unit}s"}
-        if comb(len(domains), count) > COMBINATIONS_MAX:
+        if not self.can_check(tolerance):
             return {"stops": f"too many sets of {count} {unit}s to check"}
         model = LossModel(self._cluster._replace(tables=[*self._list_tables(table)]))
         workers = group_by_node(self._cluster.rings.members)

@@ -79,8 +79,8 @@ class Observation:
     lost_hinted: int = 0
     """Last writes that only killed nodes had, and that fallback nodes among them helped to
     acknowledge. That takes a network partition before the loss, which is a second failure."""
-    lost_after_return: int = 0
-    """Acknowledged writes that could not be read when all disks were back."""
+    lost_after_return: int | None = None
+    """Acknowledged writes that reads missed when all disks were back; None if not examined."""
     last_reads: int = 0
     """Reads of last writes, by a client that reached only nodes which had missed them."""
     last_stale: int = 0
@@ -111,9 +111,11 @@ class Outcome(NamedTuple):
         forced = sum(each.last_stale for each in self.observations) if phase == "outage" else 0
         return self.count_requests(phase, "stale_reads") + forced
 
-    def count_lost(self, phase: Phase) -> int:
+    def count_lost(self, phase: Phase) -> int | None:
+        """Return None if the writes were not examined."""
         if phase == "return":
-            return sum(each.lost_after_return for each in self.observations)
+            counts = [each.lost_after_return for each in self.observations]
+            return None if None in counts else sum(filter(None, counts))
         return sum(each.lost_newest + each.lost_older for each in self.observations)
 
     def find_problems(self, requirements: Requirements) -> dict[str, str]:
@@ -127,7 +129,7 @@ class Outcome(NamedTuple):
         limit = requirements.stale
         for each in self.observations:
             newest = 0 if requirements.accepts_loss_in(self.table) else each.lost_newest
-            if lost := newest + each.lost_older + each.lost_after_return:
+            if lost := newest + each.lost_older + (each.lost_after_return or 0):
                 yield "loses", f"lost {lost} write{'s' * (lost > 1)}"
             for phase, when in JUDGED.items():
                 log = each.phases[phase]

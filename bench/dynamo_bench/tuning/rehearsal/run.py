@@ -191,7 +191,8 @@ class _Stage:
         nearest = sorted(survivors, key=lambda node: trips_ms.get(node, 0.0))
         lagging = nearest[: (len(nearest) + 1) // 2]
         async with copy.connect_confined(victims) as db:
-            taken_s = await self._write_all(db, self._name_keys(), self._timeout_s / 3)
+            limit_s = self._timeout_s / 3
+            taken_s = await self._write_all(db, self._name_keys(), limit_s) or limit_s
             window_s = max(LAST_WRITES_S, LAST_WRITES_FACTOR * taken_s)
             missed, unsent = self._name_keys(), self._name_keys()
             copy.hold(victims, lagging)
@@ -218,7 +219,7 @@ class _Stage:
     async def _write_all(
         self, db: Database, keys: dict[Subject, list[bytes]], seconds: float
     ) -> float:
-        """Return the time until the last of the writes that succeeded within `seconds`."""
+        """Return the time until the last of the writes that succeeded within `seconds`, or 0."""
         return await _attempt_all([at.write(db, key) for at in keys for key in keys[at]], seconds)
 
     async def _run_phase(self, phase: Phase, found: dict[Subject, Observation]) -> None:
@@ -335,7 +336,10 @@ async def _attempt_all(requests: Sequence[Awaitable[None]], seconds: float) -> f
 
 
 async def _read_back(db: Database, subject: Subject) -> int:
-    """Wait until reads find each acknowledged write. Return how many they never found."""
+    """Wait until reads find each acknowledged write. Return how many they never found.
+
+    Raises CannotMeasure if no read of some item succeeded, because that says nothing about it.
+    """
     absent = set(subject.list_acknowledged())
     outdated: set[bytes] = set()
     deadline_s = time.monotonic() + PATIENCE_S
@@ -347,5 +351,10 @@ async def _read_back(db: Database, subject: Subject) -> int:
     while True:
         await asyncio.gather(*map(look, [*absent]))
         if not absent or time.monotonic() > deadline_s:
-            return len(absent & outdated)
+            if unread := absent - outdated:
+                raise CannotMeasure(
+                    f"the copy answered no read of {len(unread)} items in {PATIENCE_S:.0f} s; run "
+                    "`tune` on a quieter machine"
+                )
+            return len(absent)
         await asyncio.sleep(POLL_S)

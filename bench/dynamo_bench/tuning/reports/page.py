@@ -83,6 +83,10 @@ def render_paragraph(text: str, *, muted: bool = False) -> str:
     return f"<p{' class=muted' if muted else ''}>{html}</p>"
 
 
+def render_code(text: str) -> str:
+    return f'<pre class="scroll">{escape(text)}</pre>'
+
+
 def render_heading(text: str, level: int = 2) -> str:
     return f"<h{level}>{escape(text)}</h{level}>"
 

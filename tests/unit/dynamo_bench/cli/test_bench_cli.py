@@ -49,6 +49,7 @@ def test_every_command_has_help(
         ("tune", "--fit", "wan", "--stale", "0.1%"),
         ("tune", "--fit", "wan", "--survive", "me"),
         ("tune", "--fit", "wan", "--trial"),
+        ("tune", "--fit", "wan", "--trial", "--survive", "0-nodes"),
         ("tune", "--fit", "wan", "--accept-loss"),
         ("tune", "--fit", "wan", "--nodes", "2", "--zones", "3"),
         ("tune", "--fit", "wan", "--nodes", "4", "--n", "5"),

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from math import inf
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,13 +19,15 @@ from dynamo.config import TableConfig
 from dynamo.model.types import NodeId, TableId
 from dynamo.ring.ring import Member, check_members
 from dynamo_bench.tuning import offline
-from dynamo_bench.tuning.live import candidates, recommendation
+from dynamo_bench.tuning.live import candidates, recommendation, survival
 from dynamo_bench.tuning.live.cluster import LiveCluster
 from dynamo_bench.tuning.live.display import show
 from dynamo_bench.tuning.live.layouts import Layout, arrange
 from dynamo_bench.tuning.live.question import Question
 from dynamo_bench.tuning.live.recommendation import Recommendation, recommend
+from dynamo_bench.tuning.live.rehearsing import RehearsalReport, Verdict
 from dynamo_bench.tuning.regions import advice as regional
+from dynamo_bench.tuning.rehearsal.results import Observation, Outcome, Rehearsal
 from dynamo_bench.tuning.requirements import Requirements, parse_duration_ms, parse_tolerance
 
 pytestmark = pytest.mark.slow
@@ -101,6 +104,79 @@ async def test_the_next_step_is_the_smallest_cluster_that_qualifies(
 async def test_a_node_that_is_down_is_brought_back_first() -> None:
     advice = await ask(build_live("abc", CART, down="n2"), survive("1-node"))
     assert advice.next_step.changes[0].startswith("bring back n2; on 3 nodes")
+
+
+async def test_new_nodes_need_new_hosts_to_survive_one() -> None:
+    advice = await ask(build_live("aaa", CART, hosts="xxy"), survive("1-host"))
+    assert advice.next_step.changes[0].startswith("add a fourth node on a new host;")
+
+
+async def test_a_failure_that_cannot_be_checked_is_not_called_too_large(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(survival, "COMBINATIONS_MAX", 9)
+    advice = await ask(build_live("abcab", CART), survive("2-nodes"))
+    assert "too many sets of 2 nodes" in advice.next_step.changes[0]
+
+
+@pytest.mark.parametrize(("failing", "is_offered"), [(set(), True), ({"reads"}, False)])
+async def test_accepting_loss_is_not_offered_for_settings_that_stopped_in_the_rehearsal(
+    failing: set[str], is_offered: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requirements, observation = survive("2-nodes"), Observation(lost_newest=1)
+    observation.phases["outage"].keeps_failing = failing
+    outcome = Outcome(CART, [observation])
+
+    async def rehearse(*_: object) -> RehearsalReport:
+        verdict = Verdict(CART, {}, outcome.find_problems(requirements), outcome)
+        return RehearsalReport(Rehearsal([], [outcome], 1), [verdict], requirements.tolerance, [])
+
+    monkeypatch.setattr(recommendation, "rehearse_candidates", rehearse)
+    advice = await ask(build_live("abca", CART), requirements, rehearsal_s=1)
+    assert any("--accept-loss" in each for each in advice.next_step.changes) == is_offered
+
+
+def test_the_looser_limit_is_that_of_staler_quorums_if_they_are_allowed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    question = "tune", "--fit", "lnkd-disk", "--survive", "1-node", "--stale", "1%@1s", "--json"
+    assert run_bench(*question, "--read-p99", "0.1ms") == 1
+    step = json.loads(capsys.readouterr().out)["next_step"]
+    assert step["best"]["r"] == 1
+    assert run_bench(*question, "--read-p99", step["changes"][0].split()[-1]) == 0
+
+
+@pytest.mark.parametrize(("limit", "status"), [("1s", 0), ("1ms", 1)])
+def test_without_a_cluster_the_advice_keeps_the_conflict_rule(
+    limit: str,
+    status: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("cluster.yml").write_text("tables: {cart: {id: 3, conflict_rule: lww}}")
+    question = "tune", "--fit", "lnkd-disk", "--write-p99", limit
+    assert run_bench(*question, "--report", "report.html") == status
+    assert run_bench(*question, "--json") == status
+    for text in capsys.readouterr().out, Path("report.html").read_text():
+        assert "conflict_rule: lww" in text
+        assert "siblings" not in text
+
+
+def test_no_note_sends_the_user_to_a_trial_that_cannot_measure(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert run_bench("tune", "--fit", "lnkd-ssd") == 0
+    assert "--trial" not in capsys.readouterr().out
+
+
+async def test_a_planned_cluster_is_not_offered_a_trial_for_more_samples() -> None:
+    live = build_live("abcab", CART)
+    live = live._replace(round_trips_ms=dict.fromkeys(live.pages, [1.0, 2.0] * 5))
+    advice = await ask(live, survive("1-node"), nodes=6)
+    (note,) = [each for each in (*advice.notes, *advice.details) if "too noisy" in each]
+    assert "--trial" not in note
 
 
 async def test_a_region_is_added_to_survive_one() -> None:

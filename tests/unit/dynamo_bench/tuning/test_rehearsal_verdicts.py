@@ -1,14 +1,21 @@
 """Which nodes a rehearsal kills, and what it concludes from its observations."""
 
 from collections import Counter
+from typing import Any
 
 import pytest
 
 from dynamo.config import TableConfig
+from dynamo.errors import Code, Failure
 from dynamo.model.types import TableId
+from dynamo_bench.harness.cluster import CannotMeasure
+from dynamo_bench.harness.workloads.mixes import build_mix_profile
+from dynamo_bench.tuning.rehearsal import run
 from dynamo_bench.tuning.rehearsal.outages import choose_worst, list_outages
 from dynamo_bench.tuning.rehearsal.results import Observation, Outcome, Request
+from dynamo_bench.tuning.rehearsal.subject import Subject
 from dynamo_bench.tuning.requirements import Requirements, parse_staleness, parse_tolerance
+from dynamo_client import Unavailable
 
 CART = TableConfig("cart", TableId(1))
 ONE_NODE = Requirements(tolerance=parse_tolerance("1-node"))
@@ -45,6 +52,28 @@ def test_only_the_newest_writes_may_be_given_up(
     outcome = Outcome(CART, [observation])
     assert ("loses" in outcome.find_problems(ONE_NODE)) == strict
     assert ("loses" in outcome.find_problems(ONE_NODE._replace(accepts_loss=True))) == available
+
+
+def test_writes_that_were_not_read_back_are_not_counted_as_kept() -> None:
+    read_back = Observation(lost_after_return=0)
+    assert Outcome(CART, [read_back]).count_lost("return") == 0
+    assert Outcome(CART, [read_back, Observation()]).count_lost("return") is None
+
+
+async def test_an_item_that_no_read_reaches_gives_no_verdict(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Unreadable(Subject):
+        def list_acknowledged(self, keys: object = None) -> list[bytes]:
+            return [b"key"]
+
+        async def is_current(self, db: object, key: bytes) -> bool:
+            raise Unavailable(Failure(Code.DEADLINE_EXCEEDED))
+
+    db: Any = None
+    monkeypatch.setattr(run, "PATIENCE_S", 0)
+    with pytest.raises(CannotMeasure):
+        await run._read_back(db, Unreadable(CART, build_mix_profile("ycsb-a", 100)))
 
 
 @pytest.mark.parametrize(
