@@ -5,9 +5,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
-from dynamo.config import ClusterConfig
+from dynamo.config import SUPPORTED_PARTITIONS, ClusterConfig
 from dynamo.errors import InvalidRequest
-from dynamo.ring.hashing import PARTITIONS_MAX, partitions_are_legal
+from dynamo.ring.hashing import partitions_are_legal
 from dynamo.toolkit.process.extras import format_install_line
 from dynamo.wire.embedded import Attachment, InProcessNode
 from dynamo_node.embedded.shared.attachment import SharedAttachment
@@ -39,7 +39,7 @@ class Embedded(InProcessNode):
         """
         if type(initial_partitions) is not int or not partitions_are_legal(initial_partitions):
             raise InvalidRequest(
-                f"initial_partitions must be a power of two up to {PARTITIONS_MAX}, "
+                f"initial_partitions must be a power of two up to {SUPPORTED_PARTITIONS}, "
                 f"not {initial_partitions!r}"
             )
         self._partitions = initial_partitions

@@ -37,7 +37,7 @@ from dynamo_node.local.secure import (
 )
 from dynamo_node.local.written_tables import WrittenTables
 from dynamo_node.runtime.assembly import running_node
-from dynamo_node.runtime.directory import restrict_data
+from dynamo_node.runtime.directory import require_supported_size, restrict_data
 from dynamo_node.runtime.node import Node
 
 READY_POLL_S = 0.005
@@ -112,6 +112,8 @@ class LocalCluster:
             quiet = structlog.make_filtering_bound_logger(logging.WARNING)
             structlog.configure(wrapper_class=quiet)
         stored = [name for name in self.names if self._path and (self._path / name).exists()]
+        if not stored:  # A refusal must not leave a node's directory behind.
+            require_supported_size(self.config)
         try:
             for name in stored:
                 await self._start_node(name, bootstrap=False)

@@ -31,7 +31,7 @@ from dynamo_node.local.secure import (
     key_path,
     secure_config,
 )
-from dynamo_node.runtime.directory import CannotStart, cluster_id
+from dynamo_node.runtime.directory import CannotStart, cluster_id, require_supported_size
 
 LOCK = "up.lock"
 
@@ -68,7 +68,7 @@ class ClusterDirectory:
 
         `encrypts_new` encrypts a new cluster, which then stays encrypted. `grows` admits further
         nodes. Raises ConfigError if the directory holds another cluster, and CannotStart if the
-        data of all its nodes is lost.
+        data of all its nodes is lost or a new cluster is too large.
         """
         create_private_directory(self.path)
         saved = load(self.config_file) if self.config_file.exists() else None
@@ -87,6 +87,7 @@ class ClusterDirectory:
             names = [node.name for node in requested.nodes]
             self.added = [name for name in names if name in unfinished or name not in before]
         elif not any(self.node(node.name).exists() for node in requested.nodes):
+            require_supported_size(requested)
             self._write_founders([node.name for node in requested.nodes])
             if encrypts_new:
                 requested = encrypt_config(requested, self.path)

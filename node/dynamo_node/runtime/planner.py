@@ -19,7 +19,7 @@ from dynamo.messages.events import Received, Source
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.placements import REGIONS_MAX
 from dynamo.ring.placement import Plan, plan
-from dynamo.ring.ring import Member, Ring
+from dynamo.ring.ring import Member, Ring, check_members
 from dynamo_node.runtime.node import Node
 
 WAITING_MAX = 8
@@ -70,6 +70,7 @@ class BackgroundPlanner:
         n: int,
         previous: Ring | None,
     ) -> Plan:
+        check_members(members)  # A weight of NaN would never find its plan.
         if self._epoch != self._node.core.epoch:
             self._epoch = self._node.core.epoch
             self._plans.clear()
