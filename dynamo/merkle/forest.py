@@ -42,8 +42,9 @@ SAVED_TREES_MAX: Final = 2048
 """Non-empty trees in a snapshot, each 8 KiB plus 16 keys; the other partitions are scanned after a
 restart. Raising it: larger checkpoints on nodes that own thousands of partitions."""
 LOGGED_TABLES: Final = 32
-"""A change of more tables is left to the next snapshot. Raising it: larger logs when a node with
-many tables starts; lowering it: more scans after a crash."""
+"""A layout change of more tables is journalled as a clear, and saved only by the next snapshot.
+Raising it: larger logs when a node with many tables starts; lowering it: more scans after a
+crash."""
 
 _FORMAT: Final = 2
 """Format 1 has no sketches. Its release ignores a later one, and scans."""
@@ -77,7 +78,7 @@ class Forest:
         self._layouts: dict[int, Layout] = {}
         self._trees: dict[int, dict[int, HashTree]] = {}
         self.unhashed_writes = 0
-        """The number of records written outside the trees, such as those that are not owned."""
+        """The writes and deletes of records that no tree hashes, such as unowned ones."""
         self._hashed_key: bytes | None = None
         self._has_unsaved_scan = False
         self.wants_snapshot = False
@@ -286,7 +287,7 @@ def _pack_entry(partition: int, table: int, action: int, argument: int) -> bytes
 
 
 def _classify_entry(entry: tuple[int, int]) -> tuple[PartitionId, int, bool]:
-    """Return what the entries have in common that are replayed together.
+    """Return the key by which adjacent entries are grouped for replay.
 
     Removals stay apart from additions, because a tree ends with its last table.
     """

@@ -43,7 +43,7 @@ class Plan(NamedTuple):
 
 
 Planner = Callable[[Sequence[Member], int, int, Ring | None], Plan]
-"""`plan`, or a function that has it run elsewhere."""
+"""`plan`, or a replacement that computes the plan outside the event loop."""
 
 
 def plan(members: Sequence[Member], partitions: int, n: int, previous: Ring | None = None) -> Plan:

@@ -31,7 +31,7 @@ CONNECT_TIMEOUT_MS_MIN = 1000
 CHANGE_TIMEOUT_MS_MIN = 5000.0
 """The same for a table, member or region command, which the cluster has to decide."""
 PLANNING_MS = 0.05
-"""What a busy node may take to plan a ring, for each member and partition."""
+"""The time allowed for planning a ring, per member and partition."""
 
 
 @dataclass(frozen=True)

@@ -63,9 +63,9 @@ class GcSafetyCheck:
         """By placement, its tables in ascending order."""
         self._confirmations: dict[TreeName, Confirmations] = {}
         self._unanswered: dict[NodeId, list[GcSafetyRequest]] = {}
-        """The rest of each member's latest round."""
+        """By member, the unanswered parts of the requests in its latest round."""
         self._seeks, self._step_ms = 0, 0.0
-        """The store seeks made at that time."""
+        """The store seeks made in the current step, and the time that identifies the step."""
         self.tables_changed()
 
     def tables_changed(self) -> None:
@@ -135,7 +135,7 @@ class GcSafetyCheck:
         return bool(self._unanswered)
 
     def continue_answers(self, now_ms: float) -> list[Send]:
-        """Answer more of one request. To its sender, that is as if it had arrived late."""
+        """Answer more of one request, which is as safe as if that part had arrived late."""
         source = next(iter(self._unanswered))
         first, *others = self._unanswered.pop(source)
         if others:
@@ -143,7 +143,7 @@ class GcSafetyCheck:
         return self.on_request(source, first, now_ms)
 
     def _defer(self, source: NodeId, request: GcSafetyRequest) -> None:
-        """Only the latest round counts, and it names each tree at most once."""
+        """Queue a request and drop earlier rounds. The bound fits a round that names every tree."""
         waiting = [each for each in self._unanswered.get(source, []) if each.id == request.id]
         trees = self._rings.ring.partitions * len(self._placed)
         if len(waiting) <= trees // PLACES_AT_ONCE_MAX:

@@ -111,7 +111,7 @@ class StableVectors:
         self._partitions = {name: _TreeState() for name in names}
         self._factors = sorted({n for _, n in self._partitions})
         self._stored: dict[TreeName, _Stored | None] = former._stored if former else {}
-        """Spares each later epoch a read of the store for every tree."""
+        """The metadata entries, cached so that later epochs need not read them again."""
         self.losses = 0
         """The number of resets due to corruption."""
         self._losses_by_partition: dict[PartitionId, int] = {}

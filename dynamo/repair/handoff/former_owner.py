@@ -67,9 +67,10 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         forget: Callable[[PartitionId], None],
         nearest: Callable[[TableId], Placement] = lambda _: 0,
     ) -> None:
-        """`tag` is that of the ids from `next_id`. After `interval_ms`, a late write from the
-        previous ring causes another pass. `forget` is called before a partition's records are
-        deleted. `nearest` returns the owners that get a table's records; 0 for all.
+        """`tag` is that of the ids from `next_id`. `interval_ms` is the shortest pause between
+        passes, which repeat for late writes from the previous ring. `forget` is called before a
+        partition's records are deleted. `nearest` returns the owners that get a table's records; 0
+        for all.
         """
         super().__init__()
         self.tag = tag
@@ -108,22 +109,24 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
         return {"former_owner_lag_ms": lag_ms}
 
     def _repeat_passes(self) -> Task:
+        """After a pass that finds no rows, wait for a write that this node does not own."""
         trees = self._trees
         while True:
             # Once the trees are built, they hash only what this node owns.
             passed_writes = None if trees.unbuilt_count() else trees.forest.unhashed_writes
-            yield from self._run_pass()
+            had_rows = yield from self._run_pass()
             self._has_passed, self._found_ms = True, None
             yield Pause(self._interval_ms)
-            while trees.forest.unhashed_writes == passed_writes:
+            while not had_rows and trees.forest.unhashed_writes == passed_writes:
                 yield Pause(self._interval_ms)
 
-    def _run_pass(self) -> Steps[None]:
-        """Hand off every range. One that fails waits for the others."""
+    def _run_pass(self) -> Steps[bool]:
+        """Hand off every range; return whether any had rows. Failed ranges are retried last."""
         trees, partitions = self._trees, range(self._rings.ring.partitions)
         unowned = UnownedTables(self._me, self._rings, trees.copies)
         search = self._search = RangeSearch(trees, partitions, unowned.list_in)
         failed: deque[TableRange] = deque()
+        had_rows = False
         for turn in count(1):
             if search.count_partitions_left():
                 while not trees.prefetcher.load_key_range(*search.find_bounds(), 1):
@@ -131,15 +134,17 @@ class FormerOwnerHandoff(Exchanges, PacedComponent):
                 found = search.seek()
             else:
                 found = failed.popleft() if failed else None
+            had_rows = had_rows or found is not None
             if found and (yield from self._hand_off_range(*found)):
                 self._drop_corrupt(found)
             elif found:
                 failed.append(found)
                 yield Pause(RETRY_MS)
             if not (failed or search.count_partitions_left()):
-                return
+                break
             if not turn % RANGES_AT_ONCE:
                 yield Pause(PAUSE_MS)
+        return had_rows
 
     def _hand_off_range(self, partition: PartitionId, table: TableId) -> Steps[bool]:
         """Return False if an owner is unreachable, refuses a request or is silent."""

@@ -106,7 +106,7 @@ class HintStore:
     ) -> None:
         """Hints are in no Merkle tree, so `store` is the plain store. `dropped` is called with the
         partition of each deleted hint. `list_up` returns the responsive peers; by default all.
-        The hints are counted unless there is a `previous` epoch's instance."""
+        The counts carry over from the `previous` epoch; without one, every hint is read."""
         self.me, self._rings, self._store, self._tables = me, rings, store, tables
         self._members = frozenset(rings.members) - {me}
         self._leaving = leaving(rings.ring, rings.target)

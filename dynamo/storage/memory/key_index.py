@@ -1,7 +1,7 @@
 """An ordered key set with cheap inserts: buckets by two-byte prefix, each sorted on demand.
 
 The prefix of an item key is its partition, so a bucket is small enough to sort on the event loop.
-All registers and hints share one bucket, which is therefore never far from sorted.
+All registers and hints share one large bucket, so a bucket is also sorted as keys are added.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -242,7 +242,7 @@ async def _open_core(
     store, recovery = await loop.run_in_executor(None, opener)
     try:
         if bootstrap and recovery.fresh:
-            require_supported_size(config)
+            require_supported_size(config, "use fewer, or omit --bootstrap if the cluster exists")
         state = store.get_meta(EPOCH_STATE)
         if find_origin is None or state is not None:
             ring = None if state is None else EpochState.decoded(state).topology.ring

@@ -159,13 +159,11 @@ def cluster_id(directory: Path, configured: str = LOCAL_ID) -> str:
     return id
 
 
-def require_supported_size(config: ClusterConfig) -> None:
+def require_supported_size(config: ClusterConfig, remedy: str = "use fewer") -> None:
     """Raise CannotStart if a cluster is too large to be founded. An existing one may be larger."""
     for what, count, limit in (
         ("partitions", config.partitions, SUPPORTED_PARTITIONS),
         ("nodes", len(config.nodes), NODES_MAX),
     ):
         if count > limit:
-            raise CannotStart(
-                f"a new cluster may have up to {limit} {what}, not {count}; use fewer"
-            )
+            raise CannotStart(f"a new cluster may have up to {limit} {what}, not {count}; {remedy}")

@@ -1,9 +1,9 @@
 """Plans rings in a thread, because a large one takes seconds (dynamo.ring.placement).
 
-    command ─▶ the core needs a plan ─▶ thread ─▶ the command is delivered again, and finds it
+    command ─▶ the core needs a plan ─▶ a thread computes it ─▶ the command is delivered again
 
-A plan depends only on its inputs, so a client's retry finds it too. The core checks everything else
-when the command returns.
+Plans are cached by their inputs, so a client's retry uses the same one. The core repeats all its
+other checks, including the epoch's, at each delivery.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from dynamo_node.runtime.node import Node
 WAITING_MAX = 8
 """Commands that wait for a plan. Further ones are answered with `busy`."""
 PLANS_MAX = 2 * REGIONS_MAX
-"""Plans that are kept until the ring changes. A command may need two for each region."""
+"""Plans that are cached until the epoch changes. A command may need two for each region."""
 
 
 class _Inputs(NamedTuple):

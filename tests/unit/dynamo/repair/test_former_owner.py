@@ -307,3 +307,19 @@ def test_a_finished_handoff_reads_nothing_until_a_late_write(
     assert not seeks
     world.hold(A)
     assert world.advance(INTERVAL_MS) or world.first_requests()
+
+
+def test_passes_repeat_for_a_corrupt_record_that_the_store_could_not_list() -> None:
+    """The list of damaged keys is bounded, and the record would block tombstone GC."""
+    world = World()
+    world.hold(A)
+    damage(world.store, A)
+    listed, world.store.damaged_keys = world.store.damaged_keys, {}
+    for _ in range(100):
+        world.advance(PAUSE_MS)
+    assert world.handoff.has_finished()
+    world.store.damaged_keys.update(listed)
+    world.advance(INTERVAL_MS)
+    for _ in range(100):
+        world.advance(PAUSE_MS)
+    assert world.metrics.unowned_records_dropped == 1
