@@ -1,9 +1,9 @@
 """Plans rings in a thread, because a large one takes seconds (dynamo.ring.placement).
 
-    command ─▶ the core needs a plan ─▶ thread ─▶ the command is delivered again, and finds it
+    command ─▶ the core needs a plan ─▶ a thread computes it ─▶ the command is delivered again
 
-A plan depends only on its inputs, so a client's retry finds it too. The core checks everything else
-when the command returns.
+Plans are cached by their inputs, so a client's retry uses the same one. The core repeats all its
+other checks, including the epoch's, at each delivery.
 """
 
 import asyncio
@@ -19,13 +19,13 @@ from dynamo.messages.events import Received, Source
 from dynamo.messages.membership import AdminRequest
 from dynamo.model.placements import REGIONS_MAX
 from dynamo.ring.placement import Plan, plan
-from dynamo.ring.ring import Member, Ring
+from dynamo.ring.ring import Member, Ring, check_members
 from dynamo_node.runtime.node import Node
 
 WAITING_MAX = 8
 """Commands that wait for a plan. Further ones are answered with `busy`."""
 PLANS_MAX = 2 * REGIONS_MAX
-"""Plans that are kept until the ring changes. A command may need two for each region."""
+"""Plans that are cached until the epoch changes. A command may need two for each region."""
 
 
 class _Inputs(NamedTuple):
@@ -70,6 +70,7 @@ class BackgroundPlanner:
         n: int,
         previous: Ring | None,
     ) -> Plan:
+        check_members(members)  # A weight of NaN would never find its plan.
         if self._epoch != self._node.core.epoch:
             self._epoch = self._node.core.epoch
             self._plans.clear()
