@@ -26,7 +26,7 @@ from dynamo.model.types import Instant, NodeId
 from dynamo.ports import RecordStore
 from dynamo.protocol import PROTOCOL_MIN
 from dynamo.repair.recovery import lineage
-from dynamo.repair.recovery.boot import ROLLED_BACK, Boot, is_founder
+from dynamo.repair.recovery.boot import BY_BOOTSTRAP, ROLLED_BACK, Boot, is_founder
 from dynamo.repair.recovery.rollback_detection import (
     KnownBoots,
     decode_known_boots,
@@ -192,7 +192,8 @@ class Handshake:
         if why := self.explain_refusal(peer, now_ms):
             return Refused(why)
         if problem := self._explain_own_rollback(peer):
-            self._store.put_meta(ROLLED_BACK, b"1")
+            is_new_disk = self._me.is_founder and lineage.knows_earlier_disk(peer, self._me)
+            self._store.put_meta(ROLLED_BACK, BY_BOOTSTRAP if is_new_disk else b"1")
             return RolledBack(f"{problem}; restart the node to rebuild from its peers")
         if (later_boot := self.find_later_boot(peer)) is not None:
             self._rolled_back_peers[name] = later_boot

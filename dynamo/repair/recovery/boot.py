@@ -18,7 +18,7 @@ import msgpack
 from dynamo.errors import CorruptData
 from dynamo.model.types import PartitionId
 from dynamo.repair.recovery.rebuild import MISSING, decode_partitions, encode_partitions
-from dynamo.repair.recovery.reverted_disks import REVERTED, encode_reverted
+from dynamo.repair.recovery.reverted_disks import BOOTSTRAPPED_AGAIN, REVERTED, encode_reverted
 from dynamo.repair.recovery.rollback_detection import BOOT_HISTORY_MAX, start_number
 
 IDENTITY = "identity"
@@ -27,6 +27,8 @@ BOOT_HISTORY = "boot history"
 """Meta name of the incarnation and the numbers of its most recent starts."""
 ROLLED_BACK = "rolled back"
 """Set when a peer reports that this disk was rolled back."""
+BY_BOOTSTRAP = b"bootstrap"
+"""The value of ROLLED_BACK if the disk is no snapshot, but a replacement that was bootstrapped."""
 FOUNDER = "founding incarnation"
 """The incarnation whose empty store counted as complete, if there was one."""
 
@@ -48,6 +50,8 @@ class DiskState(NamedTuple):
     missing: bytes | None
     rolled_back: bool
     history: bytes | None = None
+    is_bootstrapped_again: bool = False
+    """Whether that is the cause of `rolled_back`."""
 
 
 class Boot(NamedTuple):
@@ -63,6 +67,8 @@ class Boot(NamedTuple):
     image: frozenset[PartitionId] | None = None
     """After a rollback without damage: the partitions that the disk had in full."""
     is_founding: bool = False
+    is_bootstrapped_again: bool = False
+    """Whether `image` is a replacement disk that was bootstrapped."""
 
     @property
     def number(self) -> int:
@@ -75,9 +81,11 @@ class Boot(NamedTuple):
         missing = encode_partitions(tuple(sorted(self.missing)))
         starts = (*self.history, self.number)[-BOOT_HISTORY_MAX:]
         image = self.image
+        incarnation = self.incarnation.encode()
         return {
             **({} if image is None else {REVERTED: encode_reverted(self.incarnation, image)}),
-            **({FOUNDER: self.incarnation.encode()} if self.is_founding else {}),
+            **({FOUNDER: incarnation} if self.is_founding else {}),
+            **({BOOTSTRAPPED_AGAIN: incarnation} if self.is_bootstrapped_again else {}),
             IDENTITY: identity,
             MISSING: missing,
             ROLLED_BACK: b"",
@@ -96,7 +104,13 @@ def boot(disk: DiskState, owned: tuple[PartitionId, ...], bootstrap: bool, wall_
     if disk.fresh or disk.damaged or disk.rolled_back or not incarnation:
         image = frozenset(owned) - missing if disk.rolled_back and not disk.damaged else None
         return Boot(
-            _new_incarnation(wall_ms), boot_count + 1, 0, frozenset(owned), wall_ms, (), image
+            _new_incarnation(wall_ms),
+            boot_count + 1,
+            0,
+            frozenset(owned),
+            wall_ms,
+            image=image,
+            is_bootstrapped_again=disk.is_bootstrapped_again,
         )
     unclean = unclean if disk.clean else boot_count + 1
     history = _decode_history(disk.history, incarnation)
@@ -115,6 +129,7 @@ def read_disk_state(
         get_meta(MISSING),
         bool(get_meta(ROLLED_BACK)),
         read_boot_history(get_meta),
+        is_bootstrapped_again=get_meta(ROLLED_BACK) == BY_BOOTSTRAP,
     )
 
 

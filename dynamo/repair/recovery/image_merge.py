@@ -87,6 +87,8 @@ class ImageMerge(Rebuild):
             status["partitions_merged"] = merged
             if not self._has_consent:
                 status["waits_for_consent"] = True
+                if self._disks.is_bootstrapped_again:
+                    status["bootstrapped_again"] = True
         return status
 
     def _list_awaited(self, down: frozenset[NodeId]) -> list[NodeId]:

@@ -47,6 +47,11 @@ def knows_other_disk(witness: Hello, node: Hello) -> bool:
     return any(name == node.name and disk != node.incarnation for name, disk, _ in known)
 
 
+def knows_earlier_disk(witness: Hello, node: Hello) -> bool:
+    """Return whether `witness` last met an incarnation of the node that began before this one."""
+    return any(name == node.name and disk < node.incarnation for name, disk, _ in witness.witnessed)
+
+
 def knows_later_disk(witness: Hello, node: Hello) -> bool:
     """Return whether `witness` last met an incarnation of the node that began after this one."""
     return any(name == node.name and disk > node.incarnation for name, disk, _ in witness.witnessed)

@@ -33,6 +33,9 @@ from dynamo.ports import RecordStore
 
 REVERTED = "reverted disk"
 """Metadata name of the incarnation, its image's intact partitions and the merged ones."""
+BOOTSTRAPPED_AGAIN = "bootstrapped again"
+"""Metadata name of the incarnation whose image is no snapshot, but a new disk that was started with
+`--bootstrap`. It changes only what operators are told."""
 CHECK_MS = 200.0
 """How often a reverted node checks whether it has recovered."""
 
@@ -78,6 +81,10 @@ class RevertedDisks(Component):
                 recorded_by, intact, merged = msgpack.unpackb(stored)
                 if recorded_by == incarnation:
                     self.members, self.intact, self.merged = {me}, set(intact), set(merged)
+        self.is_bootstrapped_again = False
+        """Whether the local image is a replacement disk that was bootstrapped."""
+        with suppress(CorruptData):
+            self.is_bootstrapped_again = store.get_meta(BOOTSTRAPPED_AGAIN) == incarnation.encode()
         self._update_mergeable()
 
     @property
@@ -109,6 +116,8 @@ class RevertedDisks(Component):
     def explain_abstention(self) -> str:
         """Return why a merged partition has no vote, with the command that restores it."""
         command = self._name_command(())
+        if self.is_bootstrapped_again:
+            return f"was bootstrapped again; to give up its old disk's strong writes, run {command}"
         return (
             f"was reverted to a snapshot; to accept the loss of later strong writes, run {command}"
         )
@@ -124,8 +133,8 @@ class RevertedDisks(Component):
         else:
             return ""
         return (
-            f"disks were reverted to snapshots: {step}, or give up the writes and deletes that are "
-            f"only there with {self._name_command(absent)}"
+            f"disks were reverted to snapshots or bootstrapped again: {step}, or give up the "
+            f"writes and deletes that are only there with {self._name_command(absent)}"
         )
 
     def handlers(self) -> dict[type[Any], Handler]:

@@ -148,9 +148,18 @@ def check_quorums(cluster: ClusterReport) -> Iterator[Finding]:
             "may have been only on their lost disks",
             deadlock.remedy,
         )
-    reverted = [name for name, status in cluster.statuses() if status.waits_for_consent]
-    consent = Obstacle(reverted, _describe_forcing(cluster, reverted), STRONG, is_partial=True)
-    if reverted:
+    waiting = [name for name, status in cluster.statuses() if status.waits_for_consent]
+    consent = Obstacle(waiting, _describe_forcing(cluster, waiting), STRONG, is_partial=True)
+    bootstrapped = [name for name, status in cluster.statuses() if status.bootstrapped_again]
+    if bootstrapped:
+        yield Finding(
+            "critical",
+            f"New disks of {', '.join(group_by_node(bootstrapped))} were started with "
+            "`--bootstrap`, but the cluster already existed: strong tables wait until you accept "
+            "the loss of any writes that were only on the old disks",
+            f"{consent.remedy} If the cluster never held data, that loses nothing.",
+        )
+    if reverted := [name for name in waiting if name not in bootstrapped]:
         yield Finding(
             "critical",
             f"The disks of {', '.join(group_by_node(reverted))} were reverted to snapshots: "

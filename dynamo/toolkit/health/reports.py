@@ -242,6 +242,8 @@ class NodeStatus(Struct, frozen=True):
     regions: dict[str, RegionView] = {}
     partitions_merged: int = 0
     waits_for_consent: bool = False
+    bootstrapped_again: bool = False
+    """It waits for consent because its new disk was bootstrapped, not because of a snapshot."""
     rebuild_waits_for: tuple[str, ...] = ()
     """The members that must finish their own rebuilds before this one can."""
     rebuild_cannot_reach: tuple[str, ...] = ()

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from drivers.doctor_checks import Doctor
 from processes.cluster_process import until
 
 from dynamo.config import NodeLimits, builtin
+from dynamo.kernel.handshake import RolledBack
 from dynamo_client import Unavailable, connect
 from dynamo_client.cli import member_change
 from dynamo_client.cli.commands import doctor
@@ -122,6 +124,48 @@ async def test_rebuilds_that_wait_for_each_other(tmp_path: Path, nodes: int) -> 
             await until(lambda: n2.is_serving() and n3.is_serving(), "both have rebuilt", 60)
             assert [(await db.table("session").get(key)).value for key in keys] == keys
             await Doctor(cluster.seeds).until_quiet("quorums", "")
+
+
+@pytest.mark.parametrize(
+    ("cause", "expected"),
+    [
+        ("bootstrap", "New disks of n2, n3 were started with `--bootstrap`"),
+        ("snapshot", "The disks of n2, n3 were reverted to snapshots"),
+        ("snapshot of a replaced disk", "The disks of n2, n3 were reverted to snapshots"),
+    ],
+)
+async def test_why_strong_tables_wait_for_consent(
+    tmp_path: Path, cause: str, expected: str
+) -> None:
+    def list_causes(report: dict[str, Any]) -> list[str]:
+        problems = [each["problem"] for each in report["findings"]]
+        return [each for each in problems if "strong tables wait" in each]
+
+    names = ("n2", "n3")
+    data = tmp_path / "data"
+    async with LocalCluster(path=data, config=CONFIG) as cluster, AsyncExitStack() as running:
+        for name in names:
+            await cluster.stop(name)
+            shutil.copytree(data / name, tmp_path / name)
+            if cause == "snapshot of a replaced disk":
+                shutil.rmtree(data / name)
+            await cluster.start(name)
+        for name in names:
+            await cluster.stop(name)
+        for name in names:
+            shutil.rmtree(data / name)
+            if cause != "bootstrap":
+                shutil.copytree(tmp_path / name, data / name)
+            async with running_node(cluster.config, name, bootstrap=cause == "bootstrap") as node:
+                await until(node.failed.done, "n1 reports the earlier disk")
+                assert isinstance(node.failed.exception(), RolledBack)
+        for name in names:
+            await running.enter_async_context(running_node(cluster.config, name, bootstrap=False))
+        report = await Doctor(cluster.seeds).until(lambda it: "n2, n3" in str(list_causes(it)))
+        assert [each[: len(expected)] for each in list_causes(report)] == [expected]
+        async with connect(cluster.seeds) as db:
+            assert (await member_change.force(db, [*names], yes=True)).status == 0
+        await Doctor(cluster.seeds).until_quiet("quorums", "")
 
 
 async def test_each_step_after_the_loss_of_two_hosts_names_the_next(
