@@ -99,6 +99,8 @@ def describe_regions(settings: Settings) -> str:
 def format_settings(settings: Settings) -> dict[str, str]:
     """Return a table's settings as text."""
     shown = {key: str(value) for key, value in settings.items() if key != "moving_from"}
+    if settings.get("conflict_rule") == "strong":
+        shown["sloppy"] = "False"  # A strong table stores this setting, but ignores it.
     if "regions" in settings:
         shown["regions"] = describe_regions(settings)
     return shown

@@ -1,5 +1,6 @@
 """The commands with which an operator changes N and shrinks a cluster."""
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -11,6 +12,19 @@ from dynamo_client.cli import app
 from dynamo_node.local.threaded import ThreadedCluster
 
 pytestmark = pytest.mark.slow
+
+
+def test_a_strong_table_is_not_shown_as_sloppy() -> None:
+    def dynamo(words: str) -> str:
+        options = ["--seeds", cluster.seeds, "--timeout-ms", "20000"]
+        return CliRunner().invoke(app, [*options, *words.split()]).stdout
+
+    with ThreadedCluster(config=replace(builtin(1), partitions=16)) as cluster:
+        header, *rows = map(str.split, dynamo("table list").splitlines())
+        sloppy = {row[0]: row[header.index("sloppy")] for row in rows}
+        assert (sloppy["cart"], sloppy["session"], sloppy["ledger"]) == ("True", "False", "False")
+        assert ["sloppy", "False"] in map(str.split, dynamo("table describe ledger").splitlines())
+        assert json.loads(dynamo("--json table list"))["tables"]["ledger"]["sloppy"] is True
 
 
 def test_changing_n_and_planning_to_shrink() -> None:
