@@ -92,7 +92,7 @@ def format_losses(losses: Sequence[Loss], partitions: int, limit: int = NAMES_SH
             for each in scenario.effects
         ]
         if scenario.blocks_changes:
-            effects.append("  no table or member changes")
+            effects.append("  table and member changes blocked")
         heading = f"Loss of {scenario.describe_domains(limit)}:"
         lines += [heading, *effects] if effects else [f"{heading} no effect"]
     return lines

@@ -101,7 +101,10 @@ async def test_the_hosts_command_keeps_items_readable_without_a_whole_host() -> 
         command = ["--seeds", cluster.seeds, "member", "commit", "hosts", "n1=a", "n2=a", "--wait"]
         result = await asyncio.to_thread(CliRunner().invoke, app, command)
         assert result.exit_code == 0, result.output
-        assert "Loss of host a (n1, n2):\n  no table or member" in (await run_doctor(cluster))[1]
+        assert (
+            "Loss of host a (n1, n2):\n  table and member changes blocked"
+            in (await run_doctor(cluster))[1]
+        )
         await cluster.stop("n1")
         await cluster.stop("n2")
         assert [(await db.strong("ledger").get(key)).value for key in keys] == keys

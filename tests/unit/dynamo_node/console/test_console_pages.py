@@ -67,6 +67,11 @@ async def test_tables_show_their_pr(console: ConsoleClient, db: Database) -> Non
         assert row in page.text("tables")
 
 
+async def test_failures_say_that_changes_are_blocked(console: ConsoleClient) -> None:
+    page = await console.get("/console/failures", lambda page: "host" in page.text("losses"))
+    assert "changes blocked" in page.text("losses")
+
+
 async def test_each_replica_shows_its_version_and_siblings(
     console: ConsoleClient, db: Database
 ) -> None:
