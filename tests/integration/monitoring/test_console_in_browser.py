@@ -172,6 +172,10 @@ async def test_signing_in_to_a_secure_cluster(browser: Chrome, tmp_path: Path) -
             key = await db.security.create_key("ann")
         # Selenium blocks the loop, so a connection would not survive these steps.
         browser.get(f"{await find_url(cluster)}/ring")
+        browser.find_element(By.NAME, "access_key").send_keys("wrong\n")
+        await wait_for(browser, "[role=alert]", ".")
+        browser.get(browser.current_url)
+        assert read_text(browser, "h1") == "Sign in"
         browser.find_element(By.NAME, "access_key").send_keys(f"{key.reveal()}\n")
         await wait_for(browser, "aside footer", "User ann")
         assert read_text(browser, "h1") == "Ring"

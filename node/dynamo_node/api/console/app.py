@@ -53,7 +53,8 @@ def build_console(node: ServedNode) -> web.Application:
     for name in PAGES:
         for path in ("", "/") if name == "overview" else (f"/{name}",):
             app.router.add_get(path, partial(console.serve_page, name))
-    app.router.add_post("/sign-in", console.sign_in)
+            if node.config.security.authorization == "required":
+                app.router.add_post(path, console.sign_in)
     app.router.add_post("/sign-out", console.sign_out)
     app.router.add_get("/static/{name}", _serve_static)
     app.cleanup_ctx.append(console.run)
@@ -112,7 +113,7 @@ class Console:
             viewer = admit(request, self._node, access_key)
         except Unauthenticated as error:
             self._sessions.close(request.cookies.get(self._cookie, ""))
-            return await self._ask_for_key(str(error), request.raw_path)
+            return await self._ask_for_key(str(error))
         connect = partial(self._dialer.connect, viewer)
         load = self._loaders.get(name, self._load_cluster)
         context = await load(connect, viewer, _parse_query(request))
@@ -127,16 +128,17 @@ class Console:
         return await self._render(name, context, problem.status if problem else HTTPStatus.OK)
 
     async def sign_in(self, request: web.Request) -> web.Response:
-        """Exchange a valid access key for a session cookie."""
-        if self._node.config.security.authorization != "required":
-            raise web.HTTPNotFound
+        """Exchange a valid access key for a session cookie.
+
+        The form posts to the page that asked for it, so the browser's address can be reloaded.
+        """
         form = dict(parse_qsl((await request.read()).decode("latin-1")))
-        access_key, target = form.get("access_key", "").strip(), form.get("next", "")
-        target = target if _OWN_PAGE.fullmatch(target) else "/console"
+        access_key = form.get("access_key", "").strip()
         try:
             admit(request, self._node, access_key)
         except Unauthenticated as error:
-            return await self._ask_for_key(str(error), target)
+            return await self._ask_for_key(str(error))
+        target = request.raw_path if _OWN_PAGE.fullmatch(request.raw_path) else "/console"
         return self._redirect(target, self._sessions.open(access_key))
 
     async def sign_out(self, request: web.Request) -> web.Response:
@@ -152,9 +154,8 @@ class Console:
         )
         return response
 
-    async def _ask_for_key(self, problem: str, target: str) -> web.Response:
-        context = {"problem": problem, "next": target}
-        response = await self._render("sign_in", context, HTTPStatus.UNAUTHORIZED)
+    async def _ask_for_key(self, problem: str) -> web.Response:
+        response = await self._render("sign_in", {"problem": problem}, HTTPStatus.UNAUTHORIZED)
         response.headers["WWW-Authenticate"] = "Bearer"
         return response
 

@@ -45,9 +45,8 @@ async def db(cluster: LocalCluster) -> AsyncIterator[Database]:
         yield db
 
 
-async def sign_in(console: ConsoleClient, key: str, target: str = "", **headers: str) -> Page:
-    form = {"access_key": key, "next": target}
-    return await console.request("POST", "/console/sign-in", data=form, headers=headers)
+async def sign_in(console: ConsoleClient, key: str, page: str = "/console", **headers: str) -> Page:
+    return await console.request("POST", page, data={"access_key": key}, headers=headers)
 
 
 @in_module_loop
@@ -135,9 +134,30 @@ async def test_bad_sign_ins(console: ConsoleClient, db: Database) -> None:
     assert (await sign_in(console, "x" * BODY_BYTES_MAX, **SAME_ORIGIN)).status == 413
     for headers in ({}, {"Origin": "https://other.example"}, {"Sec-Fetch-Site": "same-site"}):
         assert (await sign_in(console, key, **headers)).status == 403
-    for target in ("//other.example", "/console\r\nX: y", "https://other.example/console"):
-        response = await sign_in(console, key, target, Origin=console.origin)
-        assert response.headers["Location"] == "/console"
+    form = {"access_key": key, "next": "//other.example"}
+    headers = {"Origin": console.origin}
+    response = await console.request(
+        "POST", "/console?next=//a.example", data=form, headers=headers
+    )
+    assert response.headers["Location"] == "/console?next=//a.example"
+
+
+@in_module_loop
+@pytest.mark.parametrize("link", ["/console", "/console/", "/console/keys?table=cart&key=ann-1"])
+async def test_a_failed_sign_in_can_be_reloaded(
+    console: ConsoleClient, db: Database, link: str
+) -> None:
+    def find_action(page: Page) -> str:
+        (form,) = [attributes for tag, attributes in page.elements if tag == "form"]
+        return form.get("action") or link
+
+    address = find_action(await console.get(link))
+    assert (await sign_in(console, "wrong", address, **SAME_ORIGIN)).status == 401
+    reloaded = await console.get(address)
+    assert (reloaded.status, "Access key" in reloaded.text()) == (401, True)
+    key = await db.security.create_key("ann")
+    response = await sign_in(console, key.reveal(), find_action(reloaded), **SAME_ORIGIN)
+    assert (response.status, response.headers["Location"]) == (303, link)
 
 
 def test_sessions_expire_and_are_bounded() -> None:
