@@ -96,7 +96,7 @@ class Forest:
 
     def find_tree(self, key: bytes) -> HashTree | None:
         """Return the tree that hashes an item, if any."""
-        partition = key[0] << 8 | key[1]
+        partition = int.from_bytes(key[:2])
         layout = self._layouts.get(partition)
         if layout is None:
             return None

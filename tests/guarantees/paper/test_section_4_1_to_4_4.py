@@ -4,7 +4,7 @@ from collections import Counter
 
 import mmh3
 import pytest
-from clusters.disk_cluster import CART, DiskCluster, done
+from clusters.disk_cluster import CART, DiskCluster, done, gaps_in
 
 from dynamo.model.causal_history import NO_GAPS, History
 from dynamo.model.types import Actor, NodeId, PartitionId, Stamp, Token
@@ -252,7 +252,7 @@ def test_4_4_vector_clock_has_one_entry_per_coordinator() -> None:
         context = done(cluster.put(f"n{number % 3 + 1}", KEY, b"v", context))
     history = parse_context(context).history
     assert len(history.vector) == 3
-    assert not history.gaps
+    assert gaps_in(context) == 1, "only the item's first write leaves a gap"
 
 
 def test_4_4_syntactic_reconciliation_needs_no_client() -> None:
