@@ -179,6 +179,8 @@ def advance_cursor(
         positions |= _list_positions(responses)  # The others rejoin at the end of their logs.
     if is_drained and _is_whole(cursor, resumed.keys(), ownership, handover, has_silent=bool(kept)):
         return Cursor(positions, epoch, whole=epoch)
+    if is_drained and handover is not None and not kept:  # as good as a new cursor
+        return Cursor(positions, epoch, whole=max(cursor.whole, handover.first_epoch - 1))
     return Cursor(positions, epoch, cursor.whole, gone, gone_nodes=gone_nodes)
 
 

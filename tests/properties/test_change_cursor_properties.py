@@ -17,6 +17,7 @@ from dynamo.model.cursors import (
     EMPTY_CURSOR,
     Cursor,
     CursorProblem,
+    Handover,
     MemberChanges,
     TableOwnership,
     advance_cursor,
@@ -225,3 +226,15 @@ def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
     after = advance_cursor(cursor._replace(whole=4), at_end, members, owning)
     assert isinstance(after, Cursor)
     assert after[1:4] == (5, 5, 0)
+
+
+def test_a_page_that_drains_every_member_during_a_copy_forgets_earlier_losses() -> None:
+    cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, epoch=3, whole=1, gone=1)
+    owning = OWNING._replace(epoch=7)
+    copying = Handover(owning, is_copied=False, first_epoch=7)
+    responses = {name: MemberChanges(Actor(f"{name}/a"), 9, 0, True) for name in NODES}
+    new = advance_cursor(EMPTY_CURSOR, responses, NODES, owning, copying)
+    assert advance_cursor(cursor, responses, NODES, owning, copying) == new
+    del responses[NODES[0]]
+    after = advance_cursor(cursor, responses, NODES, owning, copying)
+    assert (after.whole, after.gone) == (1, 1), "a silent member may have undelivered changes"
