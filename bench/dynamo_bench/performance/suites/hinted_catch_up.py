@@ -10,6 +10,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from itertools import batched
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -23,7 +24,6 @@ from dynamo_bench.harness.nodes import NEW_INTERPRETER, NodeGroup
 from dynamo_bench.harness.output import Check
 from dynamo_bench.harness.releases import RELEASE, THIS, open_release
 from dynamo_bench.performance.suites.catch_up import (
-    AGE,
     LAGGING_NODE,
     POLL_S,
     SYNC_TIMEOUT_S,
@@ -42,7 +42,7 @@ from dynamo_client import RAW, Database, connect
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 SETTLE_S = 2.0
 """For the last copies of the writes, which the client does not wait for."""
-SCRAPE_S = 1.0
+STATUS_S = 0.5
 SCRAPE_ATTEMPTS = 10
 TRAFFIC_RATIO_MAX = 1.2
 SENT_BYTES = 'dynamo_link_bytes_total{direction="out"'
@@ -126,20 +126,30 @@ async def _measure_return(nodes: NodeGroup) -> ReturnCost:
     pids = [node.pid for node in nodes.by_name.values()]
     began_s = time.monotonic()
     cpu_s = read_cpu_s(pids)
-    while (elapsed_s := time.monotonic() - began_s) < SYNC_TIMEOUT_S:
-        age_s = (await lagging.metrics()).get(AGE, elapsed_s)
-        spent_s = read_cpu_s(pids) - cpu_s
-        if age_s < elapsed_s - POLL_S and await nodes.hints() == 0:
-            after = await _scrape(nodes)
-            return ReturnCost(
-                hints,
-                hint_bytes=_sum(before, "dynamo_hints_bytes"),
-                repaired=_sum(after, REPAIRED) - _sum(before, REPAIRED),
-                sent_bytes=_sum_sent(after) - _sum_sent(before),
-                cpu_s=spent_s,
-                seconds=elapsed_s,
-            )
-        await asyncio.sleep(SCRAPE_S)
+    await _wait_for_catch_up(nodes, began_s)
+    spent_s = read_cpu_s(pids) - cpu_s
+    elapsed_s = time.monotonic() - began_s
+    after = await _scrape(nodes)
+    return ReturnCost(
+        hints,
+        hint_bytes=_sum(before, "dynamo_hints_bytes"),
+        repaired=_sum(after, REPAIRED) - _sum(before, REPAIRED),
+        sent_bytes=_sum_sent(after) - _sum_sent(before),
+        cpu_s=spent_s,
+        seconds=elapsed_s,
+    )
+
+
+async def _wait_for_catch_up(nodes: NodeGroup, began_s: float) -> None:
+    """Poll the status rather than the metrics, because a node's first scrape loads code."""
+    async with connect(*nodes.seeds) as db:
+        while (elapsed_s := time.monotonic() - began_s) < SYNC_TIMEOUT_S:
+            statuses = (await db.status())["nodes"]
+            age_ms = statuses[LAGGING_NODE].get("in_sync_age_ms", inf)
+            is_matched = age_ms / 1000 < elapsed_s - POLL_S
+            if is_matched and all(each.get("hints") == {} for each in statuses.values()):
+                return
+            await asyncio.sleep(STATUS_S)
     raise CannotMeasure(f"{LAGGING_NODE} did not catch up within {SYNC_TIMEOUT_S:.0f} s")
 
 
