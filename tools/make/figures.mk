@@ -2,12 +2,12 @@
 # Run it on an idle machine. Each output goes to build/figures/NAME.txt, below the machine and commit.
 # The commands with --page rewrite their pages; copy the other figures by hand.
 
-FIGURES ?= outages failover speed service-level limit web-workers light-load work table-kinds embedded \
-    shared-store dynamodb jobs growth space paper shop catalog $(if $(CASSANDRA_HOME),cassandra)
+FIGURES ?= outages failover speed service-level limit return web-workers light-load work table-kinds \
+    embedded shared-store dynamodb jobs growth space paper shop catalog $(if $(CASSANDRA_HOME),cassandra)
 ROUNDS ?= 3
 ROUND_SECONDS ?= 5
 # The search for the service level's limit starts here; lower it if a version misses the first rate.
-LIMIT_RATE ?= 592
+LIMIT_RATE ?= 310
 IN_ROUNDS = --rounds $(ROUNDS) --seconds $(ROUND_SECONDS)
 MEASURE := $(BIN)/dynamo-bench
 TO_STORES_PAGE := --page docs/internals/other-stores.md
@@ -21,7 +21,9 @@ FIGURE.cassandra = $(MEASURE) peers --only dynamo-kv,cassandra --cassandra-home 
 
 # docs/internals/benchmarks.md, and the README
 FIGURE.service-level = $(MEASURE) behind --events
-FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate $(LIMIT_RATE) --runs 1
+FIGURE.limit = $(MEASURE) behind --events --find-limit --release $(RELEASE) --rate $(LIMIT_RATE) \
+    --keys 50000 --seconds 10 --runs 1
+FIGURE.return = $(MEASURE) behind --hints --keys 25000 --release $(RELEASE)
 FIGURE.web-workers = $(MEASURE) sync --web-workers 8 --compiled $(SHIPPED) $(IN_ROUNDS)
 FIGURE.light-load = $(MEASURE) compare --release $(RELEASE) --light $(IN_ROUNDS)
 FIGURE.work = for nodes in '' --nodes=3 --nodes=12; do $(BIN)/python tools/count_work.py $$nodes || exit; done
