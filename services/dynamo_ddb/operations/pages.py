@@ -225,7 +225,7 @@ class PageSource:
                     records = await fetch(FETCHED_ITEMS)
                 except _OutOfTime as stop:
                     last_key = stop.last_key if last is None else self._extract_key(last[1])
-                    break
+                    records = []
                 for record in records:
                     loaded = load_quickly(record.value, (record.key, record.sort_key))
                     whole, whole_size = loaded or await self.table.load_or_skip(record)

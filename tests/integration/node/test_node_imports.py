@@ -83,6 +83,7 @@ async def test_metrics_and_the_console_are_loaded_on_first_use_in_a_thread(tmp_p
             await db.table("cart").put("a", 1)
             await db.strong("ledger").put("a", 2)
         assert await node.get("/health") == (200, b'{"ready": true}\n')
+        assert (await node.get("/favicon.ico"))[0] == 404
         at_start = node.list_imports()
         assert {"dynamo.kernel.kernel", "dynamo.wire.rpc.nghttp2.connection"} <= at_start.keys()
         assert at_start.keys() & (FOR_METRICS | FOR_CONSOLE | NEVER) == set()

@@ -6,6 +6,7 @@ from http import HTTPStatus
 
 Checks = Mapping[str, Callable[[], bool]]
 """The health checks, by their names in `?check=`."""
+NOT_FOUND = "not found; use /console, /metrics or /health\n"
 
 
 def report_health(check: Callable[[], bool]) -> tuple[HTTPStatus, bytes]:

@@ -18,7 +18,7 @@ from dynamo.errors import Unauthenticated, Unavailable
 from dynamo.security.guard import Guard
 from dynamo_node.api.callers import read_credentials
 from dynamo_node.api.console.access import is_encrypted, read_identity
-from dynamo_node.api.http.health import Checks, report_health
+from dynamo_node.api.http.health import NOT_FOUND, Checks, report_health
 from dynamo_node.api.node_api import ServedNode
 from dynamo_node.observability.scrape import render_metrics
 
@@ -112,7 +112,7 @@ async def _serve_one_request(request: web.Request, handler: Handler) -> web.Stre
         response = await handler(request)
     except web.HTTPException as error:
         if isinstance(error, web.HTTPNotFound):
-            error.text = "not found; use /console, /metrics or /health\n"
+            error.text = NOT_FOUND
         # The request holds the router's errors, so their tracebacks would form a cycle with it.
         error.__traceback__ = None
         response = web.Response(status=error.status, headers=error.headers, body=error.body)

@@ -1,8 +1,8 @@
 """The node's HTTP port: bounds its connections and hands them to aiohttp (see `routes`).
 
 Importing aiohttp and the console would lengthen a node's start by half, so this module answers a
-plain health check itself. The first scrape imports aiohttp and the Prometheus client in a thread.
-The first request for any other path also imports the console.
+plain health check or an unknown path itself. The first scrape imports aiohttp and the Prometheus
+client in a thread. The console's first request imports the console too.
 
 Each connection serves one request. Receiving its head and sending the response each time out after
 `TIMEOUT_S`. At `CONNECTIONS_MAX`, a new connection evicts the oldest.
@@ -23,7 +23,7 @@ from dynamo.toolkit.process.listening import Acceptor, accept_connections
 from dynamo.util.addresses import format_address
 from dynamo.wire.endpoints import Wrapper
 from dynamo.wire.wrong_protocol import HTTP_METHODS
-from dynamo_node.api.http.health import Checks, report_health
+from dynamo_node.api.http.health import NOT_FOUND, Checks, report_health
 from dynamo_node.api.http.late_imports import INSTALLED
 from dynamo_node.api.node_api import ServedNode
 from dynamo_node.runtime.directory import CannotStart
@@ -35,11 +35,13 @@ CONNECTIONS_MAX = 64
 HEAD_BYTES_MAX = 32 << 10
 """A link of the console has up to 6 KiB for a percent-encoded key, and 12 KiB for a cursor."""
 TIMEOUT_S = 5.0
+_TEXT = "text/plain; charset=utf-8"
 _HOST_HEADER = re.compile(rb"\r\nhost:", re.IGNORECASE)
 _PLAIN_HEALTH_CHECK = re.compile(
     rb"GET /health(?:\?check=(?P<check>ready|local|live))? (?P<version>HTTP/1\.[01])\r\n"
     rb"(?:(?!(?i:content-length|transfer-encoding):)[A-Za-z0-9-]+:[\t -~]*\r\n)*\r\n"
 )
+_UNKNOWN_PATH = re.compile(rb"GET /(?!console|metrics|health)[^ %]* (?P<version>HTTP/1\.[01])\r\n")
 _MONITORING = re.compile(rb"[A-Z]+ /(?:metrics|health)[ ?]")
 
 log = structlog.get_logger()
@@ -196,6 +198,10 @@ class _Connection(asyncio.Protocol):
             version = health["version"].decode()
             self._respond(*report_health(check), "application/json", version=version)
             return
+        if unknown := _UNKNOWN_PATH.match(self._received):
+            version = unknown["version"].decode()
+            self._respond(HTTPStatus.NOT_FOUND, NOT_FOUND.encode(), _TEXT, version=version)
+            return
         self._stop_timer()
         self._transport.pause_reading()
         self._server.load(self._received).add_done_callback(self._hand_over)
@@ -218,7 +224,7 @@ class _Connection(asyncio.Protocol):
 
     def _refuse(self, status: HTTPStatus, remedy: str = "") -> None:
         body = f"{status.phrase.lower()}{remedy}\n".encode()
-        self._respond(status, body, "text/plain; charset=utf-8")
+        self._respond(status, body, _TEXT)
 
     def _respond(
         self, status: HTTPStatus, body: bytes, content_type: str, *, version: str = "HTTP/1.1"
