@@ -9,7 +9,6 @@ See design/membership.md#availability-during-a-change.
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import chain
-from operator import ne
 from typing import NamedTuple
 
 from dynamo.model.placements import Placement
@@ -61,9 +60,11 @@ def count_moves(old: Ring, n: Placement, new: Ring, n_after: Placement) -> Table
     """Compare a table's owners before and after a change."""
     lists = old.list_primaries(n)
     move = TableMove(Counter(chain.from_iterable(lists)), Counter(), Counter())
-    pairs = [pair for pair in zip(lists, new.list_primaries(n_after), strict=True) if ne(*pair)]
-    move.takes.update([node for before, after in pairs for node in after if node not in before])
-    move.gives.update([node for before, after in pairs for node in before if node not in after])
+    pairs = Counter(zip(lists, new.list_primaries(n_after), strict=True))
+    for (before, after), count in pairs.items():
+        if before != after:
+            move.takes.update({node: count for node in after if node not in before})
+            move.gives.update({node: count for node in before if node not in after})
     return move
 
 

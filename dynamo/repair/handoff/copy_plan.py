@@ -100,12 +100,17 @@ class CopyPlan:
 
     def _list_gained(self) -> frozenset[PartitionId]:
         """Return the partitions to copy. A sole old owner has no source, and needs none."""
-        gained = set()
+        gained: set[PartitionId] = set()
         for move in self.moves:
-            for partition in self.new.primaries_of(self.me, move.after):
-                is_sole_owner = self.old.preference_list(partition, move.before) == (self.me,)
-                if not is_sole_owner and self.must_copy(partition, move):
-                    gained.add(partition)
+            lists = self.old.list_primaries(move.before), self.new.list_primaries(move.after)
+            pairs = list(zip(*lists, strict=True))
+            is_recopy = move.before in self._recopied
+            copied = {
+                (old, new)
+                for old, new in set(pairs)
+                if self.me in new and old != (self.me,) and must_copy(self.me, old, new, is_recopy)
+            }
+            gained.update(PartitionId(at) for at, pair in enumerate(pairs) if pair in copied)
         return frozenset(gained)
 
     def _resizes_only_small_tables(self) -> bool:
