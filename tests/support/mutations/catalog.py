@@ -205,6 +205,12 @@ def _always_equal(self: TombstoneGc, name: Any) -> int:
 # hints
 
 _fill = HintDelivery._fill_window
+
+
+def _trust_absence(write):
+    return write.state.identity.forgotten_up_to(write.partition, non_owner=not write.is_owner)
+
+
 _hinted_answer = HintStore.get
 
 
@@ -444,7 +450,7 @@ MUTATIONS = {
     ),
     "fallback reuses its history after handoff": Mutation(
         "A non-owner coordinator's later write covers an earlier one that it never read.",
-        ((Identity, "forget", lambda *_: None),),
+        ((Identity, "forget", lambda *_: None), (plain, "find_forgotten", _trust_absence)),
         SMALL._replace(
             keys=16,
             tracks=1,
