@@ -179,7 +179,9 @@ def advance_cursor(
         positions |= _list_positions(responses)  # The others rejoin at the end of their logs.
     if is_drained and _is_whole(cursor, resumed.keys(), ownership, handover, has_silent=bool(kept)):
         return Cursor(positions, epoch, whole=epoch)
-    if is_drained and handover is not None and not kept:  # as good as a new cursor
+    # A read quorum that never lost its positions has reported every write, as for a new cursor.
+    has_quorum = ownership.fewest(resumed.keys()) - cursor.gone >= ownership.quorum
+    if is_drained and handover is not None and has_quorum and not kept:
         return Cursor(positions, epoch, whole=max(cursor.whole, handover.first_epoch - 1))
     return Cursor(positions, epoch, cursor.whole, gone, gone_nodes=gone_nodes)
 

@@ -235,6 +235,8 @@ def test_a_page_that_drains_every_member_during_a_copy_forgets_earlier_losses() 
     responses = {name: MemberChanges(Actor(f"{name}/a"), 9, 0, True) for name in NODES}
     new = advance_cursor(EMPTY_CURSOR, responses, NODES, owning, copying)
     assert advance_cursor(cursor, responses, NODES, owning, copying) == new
+    after = advance_cursor(cursor._replace(gone=2), responses, NODES, owning, copying)
+    assert (after.whole, after.gone) == (1, 2), "the two may have had a write that the third lacks"
     del responses[NODES[0]]
     after = advance_cursor(cursor, responses, NODES, owning, copying)
     assert (after.whole, after.gone) == (1, 1), "a silent member may have undelivered changes"

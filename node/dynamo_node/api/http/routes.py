@@ -23,7 +23,7 @@ from dynamo_node.api.node_api import ServedNode
 from dynamo_node.observability.scrape import render_metrics
 
 BODY_BYTES_MAX = 32 << 10
-"""The sign-in form holds the link to return to."""
+"""The only request with a body is the sign-in form."""
 SHUTDOWN_TIMEOUT_S = 1.0
 
 
