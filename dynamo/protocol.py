@@ -34,6 +34,8 @@ V_BOOKMARKS: Final = 19  # cluster: a transactional page may end where no item i
 V_HINT_BATCHES: Final = 19  # link: hints are delivered in batches, and offered by digest
 V_FORMER_TTLS: Final = 19  # cluster: a table remembers its earlier TTLs
 V_REJOIN_KEYS: Final = 19  # cluster: a member that cannot resume a stream reports its newest items
+V_FORMER_LOGS: Final = 19  # cluster: the ring's history lists the members' logs that are gone
+V_EXPOSED_CURSORS: Final = 19  # cluster: a cursor records that it relies on a repair
 
 
 @dataclass(slots=True)

@@ -281,7 +281,7 @@ def _encode(topology: Topology) -> bytes:
 
     def pack(field: object) -> bytes:
         if isinstance(field, Schema):
-            return field.pack(topology.history)
+            return field.pack(topology.history and topology.history.to_value())
         return field.pack() if isinstance(field, Ring) else msgpack.packb(field)
 
     return join_array([pack(field) for field in value])
@@ -562,6 +562,8 @@ def with_voter(before: Topology, voter: Voter) -> Topology:
     target, history = None if target is None else target.at(epoch), before.history
     if history is not None and before.is_changing_ring:
         history = history._replace(wiped=tuple(sorted({*history.wiped, voter.node})))
+    if history is not None and before.since(voter.node):  # a cursor may be older than this member
+        history = history.add_former([voter.node], ring, epoch)
     return before._replace(
         history=history,
         ring=ring.at(epoch),

@@ -2,6 +2,7 @@
 
 Watch ──────────▶ WatchResponse     client to coordinator
 ChangesRequest ─▶ ChangesResponse   coordinator to every member
+RepairQuery ────▶ RepairAnswer      the same, while a cursor is exposed (dynamo.model.cursors)
 """
 
 from typing import Any, NamedTuple
@@ -87,3 +88,25 @@ class ChangesResponse(NamedTuple):
 
 
 CHANGES_RESPONSE = declare(ChangesResponse, 103, check=_check_keys)
+
+
+class RepairQuery(NamedTuple):
+    """Ask whether a member has all that its co-owners had when it first saw this `exposure`."""
+
+    kind: int
+    id: int
+    exposure: int
+
+
+REPAIR_QUERY = declare(RepairQuery, 108)
+
+
+class RepairAnswer(NamedTuple):
+    """If `is_repaired`, the repaired records are already in the member's change log."""
+
+    kind: int
+    id: int
+    is_repaired: bool
+
+
+REPAIR_ANSWER = declare(RepairAnswer, 109)

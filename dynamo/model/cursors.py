@@ -13,13 +13,19 @@ rejoins at the end of its log once the others are drained. That is safe while ev
 owner that can resume, because repair brings missed writes to that owner. Otherwise the cursor is
 too old.
 
+If the skipped members may be all W that have a write, the stream depends on that repair, and the
+cursor is *exposed* until every member has reported it and been drained. Meanwhile any further lost
+position or change of owners makes the cursor too old.
+
 The logs of former members are not needed if the owners have stayed the same, as after a cancel, or
 if the only change since has not *endangered* the table (`dynamo.ring.history`).
 
 A new owner does not report the data transferred to it. After any other ownership change the cursor
-is therefore too old once N members cannot resume: they may be all the replicas of a write. After
-a strong table's N has changed, as many as an old majority suffice. The workers of one node count as
-one, because they never hold two replicas of a write.
+is therefore too old once N members cannot resume: they may be all the replicas of a write. Members
+that came and went since the cursor count too. If W have lost a position, so do those that have
+joined: they may have displaced the owners that were not yet repaired. After a strong table's N has
+changed, as many as an old majority suffice. The workers of one node count as one, because they
+never hold two replicas of a write.
 
 A change of several nodes may remove the W owners that have a write, and take the partition from the
 rest before they are repaired. If W members have left that way, the cursor is too old unless it was
@@ -68,10 +74,21 @@ class Cursor(NamedTuple):
     standbys: Standbys = MappingProxyType({})
     gone_nodes: tuple[NodeId, ...] = ()
     """In a cluster with workers, the nodes that `gone` counts."""
+    exposure: int = 0
+    """Identifies the skipped changes that only a repair can still report; 0 for none."""
 
 
 EMPTY_CURSOR = Cursor({})
 """Starts a stream at the current end of each log."""
+
+
+class FormerLog(NamedTuple):
+    """The log of a member that has left, or has lost its disk."""
+
+    member: NodeId
+    region: str
+    epoch: int
+    """The first epoch without the log."""
 
 
 OldMajorities = tuple[tuple[int, int], ...]
@@ -112,10 +129,24 @@ class TableOwnership(NamedTuple):
     previous_since: int = NUMBER_MAX
     removed: tuple[NodeId, ...] = ()
     """The only former members that owned anything, for a stream drained since that epoch."""
+    joining: AbstractSet[NodeId] = frozenset()
+    """The members that own nothing until the change under way has ended."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
         return self.fewest(nodes) >= self.needed
+
+    @property
+    def holders(self) -> int:
+        """How many skipped owners make a stream depend on repair; N if it never does.
+
+        With W=1 it always does, so the first is not counted.
+        """
+        return self.n if self.needed >= self.quorum else max(2, self.n - self.quorum + 1)
+
+    def has_changed_after(self, epoch: int) -> bool:
+        """Whether a change of owners has ended after this epoch, even one with a handover."""
+        return epoch < self.since or epoch <= self.bulk_epoch
 
 
 class Handover(NamedTuple):
@@ -152,8 +183,13 @@ def advance_cursor(
     members: Iterable[NodeId],
     ownership: TableOwnership,
     handover: Handover | None = None,
+    *,
+    is_repaired: bool = False,
 ) -> Cursor | CursorProblem:
-    """Return the cursor after these responses. Silent members keep their positions."""
+    """Return the cursor after these responses. Silent members keep their positions.
+
+    `is_repaired`: before these responses, every member reported the repair of the exposure.
+    """
     if not cursor.numbers:
         return _start_cursor(responses, ownership, handover)
     placed = {actor: at for actor, at in cursor.numbers.items() if at != UNPLACED}
@@ -161,29 +197,39 @@ def advance_cursor(
     resumed = {node: each for node, each in responses.items() if each.reaches}
     kept = {actor: at for actor, at in placed.items() if node_of(actor) in silent}
     positions = _list_positions(resumed) | kept
+    readable = resumed.keys() | set(map(node_of, kept))
 
     lost = _select_lost(cursor, placed.keys() - positions.keys(), responses, ownership)
+    if cursor.exposure and (lost or ownership.has_changed_after(cursor.epoch)):
+        return CursorProblem.TOO_OLD
     gone, gone_nodes = _count_gone(cursor, lost, responses)
+    unplaced = (silent | responses.keys()) - readable - ownership.joining
+    unread = max(gone, workers.count_nodes([*unplaced, *map(node_of, lost)]))
     if _needs_lost_logs(cursor, lost, responses, ownership):
         departed = _count_departed(lost, silent | responses.keys())
-        if _may_be_all_replicas(gone, departed, cursor.whole, ownership):
+        if _may_be_all_replicas(gone, unread, departed, cursor.whole, ownership):
             return CursorProblem.TOO_OLD
-    if not ownership.covered(resumed.keys() | set(map(node_of, kept))):
+    if not ownership.covered(readable):
         return CursorProblem.TOO_OLD
     if lost and not ownership.covered(resumed.keys()):
         return CursorProblem.UNREACHED
 
-    epoch = ownership.epoch
     is_drained = not any(each.left for each in resumed.values())
     if is_drained and ownership.covered(resumed.keys()):
         positions |= _list_positions(responses)  # The others rejoin at the end of their logs.
+    exposure = 0 if is_repaired and is_drained and not (silent or unplaced) else cursor.exposure
+    is_skipping = lost or positions.keys() - placed.keys()
+    if is_skipping and _depends_on_repair(cursor, unread, readable, ownership):
+        exposure = 1 + crc32(msgpack.packb(_sort(positions)))
+
+    after = Cursor(positions, ownership.epoch, ownership.epoch, exposure=exposure)
     if is_drained and _is_whole(cursor, resumed.keys(), ownership, handover, has_silent=bool(kept)):
-        return Cursor(positions, epoch, whole=epoch)
+        return after
     # A read quorum that never lost its positions has reported every write, as for a new cursor.
     has_quorum = ownership.fewest(resumed.keys()) - cursor.gone >= ownership.quorum
     if is_drained and handover is not None and has_quorum and not kept:
-        return Cursor(positions, epoch, whole=max(cursor.whole, handover.first_epoch - 1))
-    return Cursor(positions, epoch, cursor.whole, gone, gone_nodes=gone_nodes)
+        return after._replace(whole=max(cursor.whole, handover.first_epoch - 1))
+    return after._replace(whole=cursor.whole, gone=gone, gone_nodes=gone_nodes)
 
 
 def _start_cursor(
@@ -249,14 +295,29 @@ def _count_departed(lost: set[Actor], members: set[NodeId]) -> int:
     return len({workers.node_of(node_of(actor)) for actor in lost} - present)
 
 
-def _may_be_all_replicas(gone: int, departed: int, whole: int, ownership: TableOwnership) -> bool:
+def _may_be_all_replicas(
+    gone: int, unread: int, departed: int, whole: int, ownership: TableOwnership
+) -> bool:
     """Return whether the nodes that are gone since the epoch `whole` may alone have had a write."""
     if gone >= find_least_majority(ownership.resized, whole + 1, NUMBER_MAX):
         return True
     if whole >= ownership.epoch - 1:  # a ring change takes two epochs
         return False
     has_lost_w = departed > max(1, ownership.n - ownership.quorum)
-    return gone >= ownership.n or (has_lost_w and whole <= ownership.bulk_epoch)
+    has_lost_n = gone >= ownership.holders and unread >= ownership.n
+    return has_lost_n or (has_lost_w and whole <= ownership.bulk_epoch)
+
+
+def _depends_on_repair(
+    cursor: Cursor, unread: int, readable: AbstractSet[NodeId], ownership: TableOwnership
+) -> bool:
+    """Return whether the `unread` nodes may be all that have an acknowledged write."""
+    holders = ownership.holders
+    if holders >= ownership.n or unread < holders:
+        return False
+    if not has_same_owners(cursor.whole, ownership.since, ownership.resized):
+        return True
+    return ownership.n - ownership.fewest(readable) + cursor.gone >= holders
 
 
 def _is_whole(
@@ -285,6 +346,20 @@ def retire_positions(cursor: Cursor, joined: Callable[[NodeId], int]) -> Cursor:
     return cursor._replace(numbers=numbers)
 
 
+def add_former_logs(cursor: Cursor, logs: Iterable[FormerLog]) -> Cursor:
+    """Add a lost position for each log that has gone since the cursor, which does not name it."""
+    named = {actor.partition("/")[0] for actor in cursor.numbers}
+    lost = {
+        Actor(f"{log.member}/former"): 0
+        for log in logs
+        if named
+        and log.epoch > cursor.epoch
+        and log.member not in named
+        and cursor.region in ("", log.region)
+    }
+    return cursor._replace(numbers={**cursor.numbers, **lost})
+
+
 def node_of(actor: Actor) -> NodeId:
     """Return the node name in `node/incarnation`."""
     return NodeId(actor.rpartition("/")[0])
@@ -304,11 +379,13 @@ NO_POSITION: tuple[Actor, int] = (Actor(""), 0)
 def encode_cursor(cursor: Cursor) -> bytes:
     """Encode a cursor; equal cursors give equal bytes."""
     fields: list[object] = [_sort(cursor.numbers), cursor.epoch, cursor.whole, cursor.gone]
-    if cursor.region or cursor.gone_nodes:
+    if cursor.region or cursor.gone_nodes or cursor.exposure:
         standbys = sorted(cursor.standbys.items())
         fields += [cursor.region, {region: _sort(numbers) for region, numbers in standbys}]
-    if cursor.gone_nodes:
+    if cursor.gone_nodes or cursor.exposure:
         fields.append(cursor.gone_nodes)
+    if cursor.exposure:
+        fields.append(cursor.exposure)
     return wrap_cursor(msgpack.packb(fields))
 
 
@@ -328,13 +405,15 @@ def decode_cursor(data: bytes) -> Cursor:
         raise InvalidRequest(_INVALID_CURSOR)
     try:
         numbers, epoch, whole, gone, *regional = msgpack.unpackb(body[1:])
+        exposure = regional.pop() if len(regional) == 4 else 0
         gone_nodes = tuple(regional.pop()) if len(regional) == 3 else ()
         region, standbys = regional or ("", {})
         positions = (numbers, *standbys.values())
         names = (region, *standbys, *gone_nodes, *(actor for each in positions for actor in each))
-        values = (epoch, whole, gone, *(value for each in positions for value in each.values()))
+        offsets = (value for each in positions for value in each.values())
+        values = (epoch, whole, gone, exposure, *offsets)
         if all(type(name) is str for name in names) and all(map(_is_number, values)):
-            return Cursor(numbers, epoch, whole, gone, region, standbys, gone_nodes)
+            return Cursor(numbers, epoch, whole, gone, region, standbys, gone_nodes, exposure)
     except (ValueError, TypeError, AttributeError) as error:  # wrong shape or types
         reraise_interrupt(error)
     raise InvalidRequest(_INVALID_CURSOR)

@@ -8,12 +8,16 @@ from collections.abc import Iterable
 from functools import cache
 from typing import Any, NamedTuple
 
+from dynamo.model.cursors import FormerLog
 from dynamo.model.placements import Placement
 from dynamo.model.table_config import TableConfig
 from dynamo.model.types import NodeId
-from dynamo.model.workers import count_nodes
+from dynamo.model.workers import count_nodes, node_of
 from dynamo.ring.joint import Rings, is_bulk_change, leaving
 from dynamo.ring.ring import Ring
+
+FORMER_LOGS_MAX = 64
+"""The nodes whose former logs are remembered. A few suffice to end a stream that needs them."""
 
 
 class RingHistory(NamedTuple):
@@ -33,6 +37,8 @@ class RingHistory(NamedTuple):
     """The members that have returned on another disk since then."""
     removed: tuple[NodeId, ...] = ()
     """The members that the last change of the owners removed."""
+    former: tuple[FormerLog, ...] | None = None
+    """The latest log of each node that is gone, oldest first; None before V_FORMER_LOGS."""
 
     @staticmethod
     def assume(base_epoch: int, *, has_moved: bool) -> RingHistory:
@@ -44,10 +50,29 @@ class RingHistory(NamedTuple):
     @staticmethod
     def from_value(value: Any) -> RingHistory:
         """Parse the msgpack form. Raises TypeError or ValueError."""
-        since, previous, endangered, bulk, change, absent, wiped, removed, *_ = value
+        since, previous, endangered, bulk, change, absent, wiped, removed, *rest = value
         tables = tuple(map(int, endangered))
         nodes = (tuple(NodeId(str(node)) for node in each) for each in (absent, wiped, removed))
-        return RingHistory(int(since), int(previous), tables, int(bulk), int(change), *nodes)
+        history = RingHistory(int(since), int(previous), tables, int(bulk), int(change), *nodes)
+        if not rest:
+            return history
+        logs = (FormerLog(NodeId(str(node)), str(region), int(at)) for node, region, at in rest[0])
+        return history._replace(former=tuple(logs))
+
+    def to_value(self) -> tuple[object, ...]:
+        """Return the msgpack form. Without `former`, it is the same as in protocol 18."""
+        return self[:-1] if self.former is None else self
+
+    def add_former(self, members: Iterable[NodeId], ring: Ring, epoch: int) -> RingHistory:
+        """Record that the logs of some members of `ring` are gone from this epoch on."""
+        if self.former is None:
+            return self
+        logs = {node_of(log.member): log for log in self.former}
+        for member in members:
+            region = ring.region_of(member)
+            logs.pop(node_of(member), None)
+            logs[node_of(member)] = FormerLog(member, region.name if region else "", epoch)
+        return self._replace(former=tuple(logs.values())[-FORMER_LOGS_MAX:])
 
     def advance(
         self,

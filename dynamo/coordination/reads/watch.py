@@ -33,13 +33,16 @@ from dynamo.coordination.reads.region_cursors import (
 from dynamo.coordination.state import CoordinatorState
 from dynamo.errors import Code, Failure, InvalidRequest
 from dynamo.exchanges import Ask, Exchanges, Interrupted, Pause, Reply, Steps, Task
-from dynamo.messages.events import Send, Source
+from dynamo.messages.events import Broadcast, Send, Source
 from dynamo.messages.kv import failed
 from dynamo.messages.stream import (
     CHANGES_REQUEST,
+    REPAIR_QUERY,
     WATCH_RESPONSE,
     ChangesRequest,
     ChangesResponse,
+    RepairAnswer,
+    RepairQuery,
     Watch,
     WatchResponse,
 )
@@ -53,6 +56,7 @@ from dynamo.model.cursors import (
     MemberChanges,
     Standbys,
     TableOwnership,
+    add_former_logs,
     advance_cursor,
     decode_cursor,
     encode_cursor,
@@ -66,6 +70,7 @@ from dynamo.model.restores import Restores
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
 from dynamo.model.workers import count_nodes
 from dynamo.ports import LOG_START
+from dynamo.protocol import V_EXPOSED_CURSORS
 from dynamo.ring.history import RingHistory
 from dynamo.ring.joint import is_bulk_change
 from dynamo.ring.quorums import count_needed
@@ -77,7 +82,8 @@ lowering it: more keys are reported twice."""
 ANSWER_MS = 100
 """Timeout for a member that was asked to respond immediately, beyond the round trip."""
 HANDOVER_POLL_MS = 250
-"""The longest poll while several nodes join or leave, so that an idle stream is handed over too."""
+"""The longest poll while several nodes join or leave, or the cursor is exposed, so that an idle
+stream's cursor advances too."""
 UNMARKED = (0, 0, "")
 """Placeholder ballot for items of tables that are not strong."""
 WATCHES_MAX = 1024
@@ -98,6 +104,7 @@ class _Page:
     members: tuple[NodeId, ...]
     answers: dict[NodeId, ChangesResponse] = field(default_factory=dict)
     began_in_handover: bool = False
+    is_repaired: bool = False
     standbys: Standbys = field(default_factory=dict)
     """Positions in other regions, valid once this page has drained the members."""
     settled: AbstractSet[NodeId] = frozenset()
@@ -133,7 +140,11 @@ class WatchCoordinator(Exchanges):
         """Cached replica layout of each watched table, in the ring and in the target."""
 
     def handlers(self) -> dict[type[Any], Handler]:
-        return {Watch: self.begin, ChangesResponse: self.intercept(self._sampler.record)}
+        return {
+            Watch: self.begin,
+            ChangesResponse: self.intercept(self._sampler.record),
+            RepairAnswer: self.on_response,
+        }
 
     def begin(self, source: Source, request: Watch, now: Instant) -> list[Decision]:
         """Start collecting the changes after the request's cursor."""
@@ -156,12 +167,13 @@ class WatchCoordinator(Exchanges):
         failure = self._check_cursor(cursor, request.table) or self._check_request(request)
         if failure is not None:
             return failure
-        state = self._state
+        state, former = self._state, self._history.former or ()
         if (region := find_stream_region(state, state.tables[request.table])) is None:
-            return _Page(request, cursor, None, state.rings.members)
+            return _Page(request, add_former_logs(cursor, former), None, state.rings.members)
         if isinstance(entered := enter_region(cursor, region.name), Failure):
             return entered
-        return _Page(request, entered, region, state.rings.members_in([region.slot]))
+        members = state.rings.members_in([region.slot])
+        return _Page(request, add_former_logs(entered, former), region, members)
 
     def _serve(self, id: int, source: Source, page: _Page) -> Task:
         state = self._state
@@ -171,6 +183,8 @@ class WatchCoordinator(Exchanges):
             self._choose_standbys(page, asked)
         page.began_in_handover = self._bulk_target is not None and self._is_handing_over()
         try:
+            if page.cursor.exposure and asked.issuperset(page.members):
+                page.is_repaired = yield from self._ask_if_repaired(page)
             yield from self._poll_members(id, page, asked)
             result = self._build_response(page)
         except Interrupted:
@@ -178,6 +192,17 @@ class WatchCoordinator(Exchanges):
         del self._open[id]
         yield Send(
             source, failed(page.request.id, result) if isinstance(result, Failure) else result
+        )
+
+    def _ask_if_repaired(self, page: _Page) -> Steps[bool]:
+        """Return whether every member has repaired what the exposed cursor has skipped."""
+        if self._state.protocol < V_EXPOSED_CURSORS:
+            return False
+        query = RepairQuery(REPAIR_QUERY, self._state.shared_ids.next(), page.cursor.exposure)
+        ask = Ask([Broadcast(page.members, query)], self._compute_answer_ms(page, {*page.members}))
+        yield ask
+        return not ask.has_failed() and all(
+            cast(RepairAnswer, each.message).is_repaired for each in ask.replies
         )
 
     def _poll_members(self, id: int, page: _Page, asked: AbstractSet[NodeId]) -> Steps[None]:
@@ -221,7 +246,7 @@ class WatchCoordinator(Exchanges):
         if not cursor.numbers or cursor.epoch != state.ring.epoch:
             return 0
         wait_ms = max(0, state.timeout_ms(page.request.deadline_ms) - 2 * answer_ms)
-        if self._bulk_target is None:
+        if self._bulk_target is None and not cursor.exposure:
             return wait_ms
         is_due = page.began_in_handover and cursor.whole < state.ring.epoch
         return min(wait_ms, int(LINGER_MS) if is_due else HANDOVER_POLL_MS)
@@ -267,7 +292,9 @@ class WatchCoordinator(Exchanges):
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
             handover = Handover(target, page.began_in_handover, self._copy_epoch)
-        cursor = advance_cursor(page.cursor, changes, page.members, owning, handover)
+        cursor = advance_cursor(
+            page.cursor, changes, page.members, owning, handover, is_repaired=page.is_repaired
+        )
         if page.cursor.epoch > state.ring.epoch:
             is_known = any(each.actor in page.cursor.numbers for each in changes.values())
             is_void = cursor is CursorProblem.TOO_OLD and not is_known
@@ -277,6 +304,8 @@ class WatchCoordinator(Exchanges):
             too_old = cursor is CursorProblem.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return Failure(code, cursor.value)
+        if state.protocol < V_EXPOSED_CURSORS and not page.cursor.exposure:
+            cursor = cursor._replace(exposure=0)
         if page.region is not None:
             is_new = not page.cursor.numbers
             drained = {
@@ -285,7 +314,8 @@ class WatchCoordinator(Exchanges):
             is_whole = is_new or includes_every_write(
                 state.tables[request.table], page.members, drained & page.settled
             )
-            newer = page.standbys if is_whole and owning.fewest(drained) >= owning.quorum else {}
+            has_quorum = owning.fewest(drained) >= owning.quorum
+            newer = page.standbys if is_whole and has_quorum and not cursor.exposure else {}
             standbys = carry_standbys(page.cursor, cursor.epoch, newer)
             cursor = cursor._replace(region=page.region.name, standbys=standbys)
         reported, unplaced = self._sort_answers(page, cursor)
@@ -335,6 +365,7 @@ class WatchCoordinator(Exchanges):
                 safe_since=since if id in endangered else previous_since,
                 previous_since=previous_since,
                 removed=self._history.removed,
+                joining={*state.rings.members} - {*state.ring.names},
             )
         return self._ownership[key]
 
@@ -348,7 +379,8 @@ class WatchCoordinator(Exchanges):
         owning = self._find_ownership(page.request.table)
         if has_same_owners(cursor.whole, owning.safe_since, owning.resized):
             known &= members
-        if not known or not known < members or cursor.gone or cursor.epoch > self._state.ring.epoch:
+        has_losses = cursor.gone or cursor.exposure
+        if not known or not known < members or has_losses or cursor.epoch > self._state.ring.epoch:
             return set()
         since = cursor.whole
         if since < owning.since:  # it may have been drained mid-change, while a joiner was silent

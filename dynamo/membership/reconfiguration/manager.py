@@ -76,9 +76,7 @@ from dynamo.model.majorities import is_majority
 from dynamo.model.round_trips import RoundTrips
 from dynamo.model.types import Instant, NodeId, PartitionId
 from dynamo.ports import RecordStore
-from dynamo.protocol import (
-    PROTOCOL_MAX,
-)
+from dynamo.protocol import PROTOCOL_MAX, V_FORMER_LOGS
 from dynamo.ring import placement
 from dynamo.ring.history import RingHistory
 
@@ -455,13 +453,18 @@ class ReconfigurationManager(Component):
     def _advance_history(self, after: Topology) -> RingHistory:
         before = self._tracked
         first_epoch = before.copy_start.epoch if before.history else before.epoch
-        return self.history.advance(
+        history = self.history.advance(
             before.rings,
             after.rings,
             before.schema.effective_tables(),
             handover_epoch=first_epoch,
             down={*before.members} - self._up - {self._me.node},
         )
+        if self.history.former is None and self.upgrades.versions.active < V_FORMER_LOGS:
+            return history
+        left = sorted({*before.ring.names} - {*after.members})
+        history = history._replace(former=self.history.former or ())
+        return history.add_former(left, before.ring, after.epoch)
 
     def _add_history(self, planned: Topology) -> Topology:
         if not planned.moved:

@@ -5,6 +5,7 @@ from bounds.bound import Bound
 _KEYS = "dynamo.storage.memory.changed_keys"
 _NODE, _ENGINE = "dynamo.limits:NodeLimits", "dynamo.storage.port:EngineOptions"
 _KEYS_TEST = "properties/test_changed_key_properties.py"
+_LOSSES_TEST = "unit/dynamo/coordination/test_watches_after_losses.py"
 _REGISTERS = "dynamo.storage.memory.register_writes"
 _VERSIONS_TEST = "unit/dynamo/strong/test_versions.py"
 _WATCHES_TEST = "unit/dynamo/coordination/test_watches.py"
@@ -108,6 +109,20 @@ STREAMS: tuple[Bound, ...] = (
         "InvalidRequest, before decoding",
         "",
         "properties/test_change_cursor_properties.py::test_a_forged_cursor_is_refused",
+    ),
+    Bound(
+        "former members that change streams account for",
+        ("dynamo.ring.history:FORMER_LOGS_MAX",),
+        "the oldest is forgotten; the others still end the stream",
+        "",
+        f"{_LOSSES_TEST}::test_the_history_keeps_the_latest_former_log_of_each_node",
+    ),
+    Bound(
+        "change streams that await a repair",
+        ("dynamo.repair.anti_entropy.service:EXPOSURES_MAX",),
+        "the oldest is forgotten, and starts another repair",
+        "",
+        f"{_LOSSES_TEST}::test_a_forgotten_exposure_starts_another_repair",
     ),
     Bound(
         "watch requests waiting at a coordinator",

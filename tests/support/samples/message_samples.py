@@ -261,6 +261,8 @@ SAMPLES: list[Any] = [
     w.ChangesRequest(w.CHANGES_REQUEST, 29, 1, "n1/a", 1 << 40, 100),  # type: ignore[arg-type]
     w.ChangesResponse(w.CHANGES_RESPONSE, 29, (KEY,), "n1/a", 1 << 40, 3, True),  # type: ignore[arg-type]
     w.ChangesResponse(w.CHANGES_RESPONSE, 29, (KEY,), "n1/a", 1, 3, True, ((1, 2, "n1"),)),  # type: ignore[arg-type]
+    w.RepairQuery(w.REPAIR_QUERY, 29, 1 << 32),
+    w.RepairAnswer(w.REPAIR_ANSWER, 29, True),
     v.StrongVersions(v.STRONG_VERSIONS, 30, 0, 0, 9, b"k", b"", b"", (0, 0, ""), (1, 2, "n1")),  # type: ignore[arg-type]
     v.VersionsResponse(v.VERSIONS_RESPONSE, 30, ((1, b"v"), (2, None)), (1, 2, "n1"), False),
     v.ReplicaVersionsRequest(v.REPLICA_VERSIONS_REQUEST, 31, KEY, 1, "n1/a", 1 << 40, (0, 0, "")),  # type: ignore[arg-type]
