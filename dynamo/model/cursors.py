@@ -73,7 +73,7 @@ class Cursor(NamedTuple):
     """For a local table, the region of the members in `numbers`."""
     standbys: Standbys = MappingProxyType({})
     gone_nodes: tuple[NodeId, ...] = ()
-    """In a cluster with workers, the nodes that `gone` counts."""
+    """The nodes that `gone` counts. Before protocol 19, only a cluster with workers lists them."""
     exposure: int = 0
     """Identifies the skipped changes that only a repair can still report; 0 for none."""
 
@@ -202,7 +202,7 @@ def advance_cursor(
     lost = _select_lost(cursor, placed.keys() - positions.keys(), responses, ownership)
     if cursor.exposure and (lost or ownership.has_changed_after(cursor.epoch)):
         return CursorProblem.TOO_OLD
-    gone, gone_nodes = _count_gone(cursor, lost, responses)
+    gone, gone_nodes = _count_gone(cursor, lost)
     unplaced = (silent | responses.keys()) - readable - ownership.joining
     unread = max(gone, workers.count_nodes([*unplaced, *map(node_of, lost)]))
     if _needs_lost_logs(cursor, lost, responses, ownership):
@@ -265,12 +265,8 @@ def _select_lost(
     return dropped
 
 
-def _count_gone(
-    cursor: Cursor, lost: set[Actor], responses: Mapping[NodeId, MemberChanges]
-) -> tuple[int, tuple[NodeId, ...]]:
+def _count_gone(cursor: Cursor, lost: set[Actor]) -> tuple[int, tuple[NodeId, ...]]:
     """Return the cursor's `gone` and `gone_nodes` after these losses. A node's workers are one."""
-    if not lost or not workers.has_workers([*cursor.numbers, *responses]):
-        return cursor.gone + len(lost), cursor.gone_nodes
     new = {workers.node_of(node_of(actor)) for actor in lost}.difference(cursor.gone_nodes)
     return cursor.gone + len(new), (*cursor.gone_nodes, *sorted(new))
 

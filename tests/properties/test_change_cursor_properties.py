@@ -1,4 +1,5 @@
 """A consumer eventually gets every write while members fail or lose their index one at a time.
+After any other losses, it gets every acknowledged write or an error.
 
 The model has three owners of one partition, each with its items and log order. Reads use R=2.
 """
@@ -50,6 +51,13 @@ class Forget(NamedTuple):
     node: NodeId
 
 
+class Lose(NamedTuple):
+    """The same, without a repair first. A new disk also gets the others' items, unreported."""
+
+    node: NodeId
+    has_new_disk: bool
+
+
 class Follow(NamedTuple):
     reached: set[NodeId]
     limit: int
@@ -62,9 +70,15 @@ STEPS = st.lists(
     | st.builds(Follow, most, st.integers(1, 2)),
     max_size=40,
 )
-
+UNREPAIRED_STEPS = st.lists(
+    st.builds(Write, item, most)
+    | st.builds(Lose, node, st.booleans())
+    | st.builds(Follow, most, st.integers(1, 2)),
+    max_size=12,
+)
 
 OWNING = TableOwnership(epoch=1, n=3, quorum=2, fewest=len)
+UNCHANGED = OWNING._replace(since=0)
 
 
 class World:
@@ -75,6 +89,9 @@ class World:
         self.shown: dict[int, int] = defaultdict(int)
         self.version = 0
         self.cursor: Cursor = EMPTY_CURSOR
+        self.repaired = 0
+        """The exposure that the cursor had at the last repair."""
+        self.has_ended = False
 
     def take(self, name: NodeId, item: int, version: int) -> None:
         if version > self.held[name][item]:
@@ -92,9 +109,15 @@ class World:
         elif isinstance(step, Forget):
             if any(find_position(self.cursor, name)[1] < self.first[name] for name in NODES):
                 return  # the previous one has not rejoined the cursor yet
+            if self.cursor.exposure:
+                return  # two have, while the third was silent
             self.repair()
+            self.step(Lose(step.node, has_new_disk=False))
+        elif isinstance(step, Lose):
             self.first[step.node] = len(self.order[step.node]) + 1
             self.order[step.node].append(-1)
+            for item in range(3 * step.has_new_disk):
+                self.held[step.node][item] = max(held[item] for held in self.held.values())
         else:
             self.follow(step.reached, step.limit)
 
@@ -103,6 +126,7 @@ class World:
         for source in (*NODES, *NODES):
             for to in NODES:
                 self.step(Repair(source, to))
+        self.repaired = self.cursor.exposure
 
     def follow(self, reached: set[NodeId], limit: int) -> None:
         responses: dict[NodeId, MemberChanges] = {}
@@ -116,15 +140,32 @@ class World:
             upto = min(position + limit, len(order))
             items |= set(order[position:upto])
             responses[name] = MemberChanges(actor, upto, len(order) - upto, True)
-        next_ = advance_cursor(self.cursor, responses, NODES, OWNING)
+        is_repaired = self.repaired == self.cursor.exposure
+        next_ = advance_cursor(self.cursor, responses, NODES, UNCHANGED, is_repaired=is_repaired)
         if isinstance(next_, CursorProblem):
             assert self.cursor.numbers
+            self.has_ended |= next_ is CursorProblem.TOO_OLD
             return
         assert decode_cursor(encode_cursor(next_)) == next_
         self.cursor = next_
         for item in items - {-1}:
             versions = sorted(held[item] for held in self.held.values())
             self.shown[item] = max(self.shown[item], versions[1])
+
+    def has_shown_all(self) -> bool:
+        return dict(self.shown) == {k: v for k, v in self.held[NODES[0]].items() if v}
+
+
+def run(steps: list[Any]) -> World:
+    """Take the steps, then repair and drain."""
+    world = World()
+    world.follow(set(NODES), 1)
+    for step in steps:
+        world.step(step)
+    world.repair()
+    for _ in range(60):
+        world.follow(set(NODES), 4)
+    return world
 
 
 BACKLOG = [Write(item, set(NODES)) for item in (0, 1, 1, 1, 1, 1, 2)]
@@ -151,14 +192,19 @@ TOLD_TOO_EARLY = [
 @example(TOLD_TOO_EARLY)
 @given(STEPS)
 def test_every_replicated_write_is_delivered(steps: list[Any]) -> None:
-    world = World()
-    world.follow(set(NODES), 1)
-    for step in steps:
-        world.step(step)
-    world.repair()
-    for _ in range(60):
-        world.follow(set(NODES), 4)
-    assert dict(world.shown) == {k: v for k, v in world.held[NODES[0]].items() if v}
+    assert run(steps).has_shown_all()
+
+
+ALL = Follow(set(NODES), 2)
+LAST_OWNER_LOST = [Write(0, set(NODES[:2])), Lose(NODES[0], False), Lose(NODES[1], False), ALL]
+
+
+@settings(max_examples=scale_examples(300))
+@example([*LAST_OWNER_LOST, Lose(NODES[2], True)])
+@given(UNREPAIRED_STEPS)
+def test_no_acknowledged_write_is_missed_silently(steps: list[Any]) -> None:
+    world = run(steps)
+    assert world.has_ended or world.has_shown_all()
 
 
 def test_cursor_is_too_old_if_no_owner_can_resume() -> None:
@@ -168,14 +214,35 @@ def test_cursor_is_too_old_if_no_owner_can_resume() -> None:
     del lost[NODES[2]]
     assert advance_cursor(cursor, lost, NODES, OWNING) is CursorProblem.UNREACHED
     went_on = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 9, 1, True)}
-    assert advance_cursor(cursor, went_on, NODES, OWNING) == Cursor({"n3/a": 9}, 1, 1, 2)
+    assert advance_cursor(cursor, went_on, NODES, OWNING)[:4] == ({"n3/a": 9}, 1, 1, 2)
     at_end = {**lost, NODES[2]: MemberChanges(Actor("n3/a"), 10, 0, True)}
-    assert advance_cursor(cursor, at_end, NODES, OWNING) == Cursor(
-        {"n1/b": 5, "n2/b": 5, "n3/a": 10},
-        1,
-        1,
-        0,
-    )
+    after = advance_cursor(cursor, at_end, NODES, OWNING)
+    assert after[:4] == ({"n1/b": 5, "n2/b": 5, "n3/a": 10}, 1, 1, 0)
+    assert after.exposure, "n3 may lack a write of the other two"
+
+
+def test_an_exposed_cursor_does_not_survive_a_change_of_owners() -> None:
+    cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, 3, 3, exposure=1)
+    responses = {name: MemberChanges(Actor(f"{name}/a"), 7, 0, True) for name in NODES}
+    owning = UNCHANGED._replace(epoch=5)
+    assert advance_cursor(cursor, responses, NODES, owning).exposure == 1
+    for changed in (owning._replace(since=5), owning._replace(since=3, bulk_epoch=4)):
+        assert advance_cursor(cursor, responses, NODES, changed) is CursorProblem.TOO_OLD
+
+
+def test_a_node_that_loses_its_position_again_counts_once() -> None:
+    again = [Lose(NODES[0], False), Follow(set(NODES[:2]), 1)]
+    assert not run(again * 3).has_ended
+
+
+def test_a_joined_node_may_have_displaced_the_last_owner() -> None:
+    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
+    members = [NodeId(f"n{number}") for number in range(3, 8)]
+    responses = {n: MemberChanges(Actor(f"{n}/a"), 9, 0, n != "n7") for n in members}
+    owning = OWNING._replace(epoch=7)
+    assert advance_cursor(cursor, responses, members, owning) is CursorProblem.TOO_OLD
+    joining = owning._replace(joining={"n7"})
+    assert advance_cursor(cursor, responses, members, joining).exposure
 
 
 def test_only_issued_cursors_decode() -> None:
@@ -215,13 +282,10 @@ def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
     assert isinstance(after, Cursor)
     assert after[1:4] == (5, 1, 2)
     del responses[members.pop(0)]
+    after = after._replace(exposure=0)
     assert advance_cursor(after, responses, members, owning) is CursorProblem.TOO_OLD
-    assert advance_cursor(after, responses, members, OWNING._replace(epoch=2)) == Cursor(
-        {f"n{number}/a": 9 for number in range(4, 7)},
-        2,
-        1,
-        3,
-    )
+    after = advance_cursor(after, responses, members, OWNING._replace(epoch=2))
+    assert after[:4] == ({f"n{number}/a": 9 for number in range(4, 7)}, 2, 1, 3)
     at_end = {name: each._replace(left=0) for name, each in responses.items()}
     after = advance_cursor(cursor._replace(whole=4), at_end, members, owning)
     assert isinstance(after, Cursor)
