@@ -8,10 +8,10 @@ a later change of the item. This relies on owners repairing each other.
 Each member has one order for all its partitions (`ports.ChangeLogPage`). A cursor names no
 coordinator or owner, so any node can resume it under any ring.
 
-A member that cannot resume (it lost its disk, has just joined, or has discarded the position)
-rejoins at the end of its log once the others are drained. That is safe while every partition has an
-owner that can resume, because repair brings missed writes to that owner. Otherwise the cursor is
-too old.
+A member that has joined since the cursor is read from the start of its log. One that cannot resume
+(it lost its disk, or has discarded the position) rejoins at the end of its log once the others are
+drained. That is safe while every partition has an owner that can resume, because repair brings
+missed writes to that owner. Otherwise the cursor is too old.
 
 If the skipped members may be all W that have a write, the stream depends on that repair, and the
 cursor is *exposed* until every member has reported it and been drained. Meanwhile any further lost
@@ -22,10 +22,10 @@ if the only change since has not *endangered* the table (`dynamo.ring.history`).
 
 A new owner does not report the data transferred to it. After any other ownership change the cursor
 is therefore too old once N members cannot resume: they may be all the replicas of a write. Members
-that came and went since the cursor count too. If W have lost a position, so do those that have
-joined: they may have displaced the owners that were not yet repaired. After a strong table's N has
-changed, as many as an old majority suffice. The workers of one node count as one, because they
-never hold two replicas of a write.
+that came and went since the cursor count too. If W cannot resume, so do those that have joined:
+they may have displaced the owners that were not yet repaired. For a strong table a majority
+suffices, even one of an earlier N. The workers of one node count as one, because they never hold
+two replicas of a write.
 
 A change of several nodes may remove the W owners that have a write, and take the partition from the
 rest before they are repaired. If W members have left that way, the cursor is too old unless it was
@@ -131,6 +131,8 @@ class TableOwnership(NamedTuple):
     """The only former members that owned anything, for a stream drained since that epoch."""
     joining: AbstractSet[NodeId] = frozenset()
     """The members that own nothing until the change under way has ended."""
+    joined: AbstractSet[NodeId] = frozenset()
+    """The members that have joined since the cursor was drained."""
 
     def covered(self, nodes: AbstractSet[NodeId]) -> bool:
         """Whether enough owners of every partition are among these nodes."""
@@ -138,11 +140,13 @@ class TableOwnership(NamedTuple):
 
     @property
     def holders(self) -> int:
-        """How many skipped owners make a stream depend on repair; N if it never does.
+        """The fewest owners that have a write. With W=1, streams rely on repair for a second."""
+        return min(self.n, max(2, self.n - self.quorum + 1))
 
-        With W=1 it always does, so the first is not counted.
-        """
-        return self.n if self.needed >= self.quorum else max(2, self.n - self.quorum + 1)
+    @property
+    def uses_repair(self) -> bool:
+        """Whether a stream can continue without the logs of all holders of a write."""
+        return self.needed < self.quorum and self.holders < self.n
 
     def has_changed_after(self, epoch: int) -> bool:
         """Whether a change of owners has ended after this epoch, even one with a handover."""
@@ -177,6 +181,19 @@ class CursorProblem(Enum):
     TOO_OLD = "the cursor is too old: later changes were discarded; take a new cursor and rescan"
 
 
+class _Losses(NamedTuple):
+    """Numbers of nodes, since a cursor was last drained."""
+
+    gone: int
+    """Those that have lost a position."""
+    unread: int
+    """Those, and the ones that never had a position."""
+    departed: int
+    """Those that have left the cluster since the previous page."""
+    displaced: int
+    """The unread nodes, and one owner for each node that has joined."""
+
+
 def advance_cursor(
     cursor: Cursor,
     responses: Mapping[NodeId, MemberChanges],
@@ -204,10 +221,14 @@ def advance_cursor(
         return CursorProblem.TOO_OLD
     gone, gone_nodes = _count_gone(cursor, lost)
     unplaced = (silent | responses.keys()) - readable - ownership.joining
-    unread = max(gone, workers.count_nodes([*unplaced, *map(node_of, lost)]))
+    skipped = [*unplaced, *map(node_of, lost)]
+    unread = max(gone, workers.count_nodes(skipped))
     if _needs_lost_logs(cursor, lost, responses, ownership):
         departed = _count_departed(lost, silent | responses.keys())
-        if _may_be_all_replicas(gone, unread, departed, cursor.whole, ownership):
+        joined = ownership.joined - ownership.joining
+        displaced = workers.count_nodes([*skipped, *gone_nodes, *joined])
+        losses = _Losses(gone, unread, departed, displaced)
+        if _may_be_all_replicas(losses, cursor.whole, ownership):
             return CursorProblem.TOO_OLD
     if not ownership.covered(readable):
         return CursorProblem.TOO_OLD
@@ -291,17 +312,17 @@ def _count_departed(lost: set[Actor], members: set[NodeId]) -> int:
     return len({workers.node_of(node_of(actor)) for actor in lost} - present)
 
 
-def _may_be_all_replicas(
-    gone: int, unread: int, departed: int, whole: int, ownership: TableOwnership
-) -> bool:
+def _may_be_all_replicas(losses: _Losses, whole: int, ownership: TableOwnership) -> bool:
     """Return whether the nodes that are gone since the epoch `whole` may alone have had a write."""
-    if gone >= find_least_majority(ownership.resized, whole + 1, NUMBER_MAX):
+    if losses.gone >= find_least_majority(ownership.resized, whole + 1, NUMBER_MAX):
         return True
     if whole >= ownership.epoch - 1:  # a ring change takes two epochs
         return False
-    has_lost_w = departed > max(1, ownership.n - ownership.quorum)
-    has_lost_n = gone >= ownership.holders and unread >= ownership.n
-    return has_lost_n or (has_lost_w and whole <= ownership.bulk_epoch)
+    if losses.departed > max(1, ownership.n - ownership.quorum) and whole <= ownership.bulk_epoch:
+        return True
+    if not ownership.uses_repair:
+        return losses.gone >= ownership.holders
+    return losses.unread >= ownership.holders and max(losses.gone, losses.displaced) >= ownership.n
 
 
 def _depends_on_repair(
@@ -309,7 +330,7 @@ def _depends_on_repair(
 ) -> bool:
     """Return whether the `unread` nodes may be all that have an acknowledged write."""
     holders = ownership.holders
-    if holders >= ownership.n or unread < holders:
+    if not ownership.uses_repair or unread < holders:
         return False
     if not has_same_owners(cursor.whole, ownership.since, ownership.resized):
         return True

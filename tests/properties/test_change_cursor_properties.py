@@ -238,8 +238,8 @@ def test_a_node_that_loses_its_position_again_counts_once() -> None:
 def test_a_joined_node_may_have_displaced_the_last_owner() -> None:
     cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
     members = [NodeId(f"n{number}") for number in range(3, 8)]
-    responses = {n: MemberChanges(Actor(f"{n}/a"), 9, 0, n != "n7") for n in members}
-    owning = OWNING._replace(epoch=7)
+    responses = {n: MemberChanges(Actor(f"{n}/a"), 9, 0, True) for n in members}
+    owning = OWNING._replace(epoch=7, joined={"n7"})
     assert advance_cursor(cursor, responses, members, owning) is CursorProblem.TOO_OLD
     joining = owning._replace(joining={"n7"})
     assert advance_cursor(cursor, responses, members, joining).exposure

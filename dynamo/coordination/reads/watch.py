@@ -47,6 +47,7 @@ from dynamo.messages.stream import (
     WatchResponse,
 )
 from dynamo.messages.strong import BallotFields
+from dynamo.model import workers
 from dynamo.model.cursors import (
     NUMBER_MAX,
     UNPLACED,
@@ -62,13 +63,11 @@ from dynamo.model.cursors import (
     encode_cursor,
     find_least_majority,
     find_position,
-    has_same_owners,
     node_of,
     retire_positions,
 )
 from dynamo.model.restores import Restores
 from dynamo.model.types import Actor, Instant, ItemKey, NodeId, PartitionId, TableId
-from dynamo.model.workers import count_nodes
 from dynamo.ports import LOG_START
 from dynamo.protocol import V_EXPOSED_CURSORS
 from dynamo.ring.history import RingHistory
@@ -285,10 +284,12 @@ class WatchCoordinator(Exchanges):
         newcomers = self._list_newcomers(page)
         if starts := {each.actor: LOG_START for n, each in page.answers.items() if n in newcomers}:
             numbers = {**page.cursor.numbers, **starts}
-            grown = encode_cursor(page.cursor._replace(numbers=numbers, epoch=state.ring.epoch))
-            return WatchResponse(WATCH_RESPONSE, request.id, (), grown, 1)
+            standbys = carry_standbys(page.cursor, state.ring.epoch, {})
+            grown = page.cursor._replace(numbers=numbers, epoch=state.ring.epoch, standbys=standbys)
+            return WatchResponse(WATCH_RESPONSE, request.id, (), encode_cursor(grown), 1)
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in page.answers.items()}
         owning, handover = self._discount_eviction(self._find_ownership(request.table), page), None
+        owning = owning._replace(joined=self._select_joined(page, max(1, page.cursor.whole)))
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
             handover = Handover(target, page.began_in_handover, self._copy_epoch)
@@ -300,7 +301,8 @@ class WatchCoordinator(Exchanges):
             is_void = cursor is CursorProblem.TOO_OLD and not is_known
             return _BEFORE_RESTORE if is_void else _build_behind(page.cursor)
         if isinstance(cursor, CursorProblem):
-            cursor = CursorProblem.UNREACHED if newcomers else cursor
+            if newcomers and all(each.reaches for each in changes.values()):
+                cursor = CursorProblem.UNREACHED
             too_old = cursor is CursorProblem.TOO_OLD
             code = Code.CURSOR_TOO_OLD if too_old else Code.NOT_SERVING
             return Failure(code, cursor.value)
@@ -370,26 +372,31 @@ class WatchCoordinator(Exchanges):
         return self._ownership[key]
 
     def _list_newcomers(self, page: _Page) -> set[NodeId]:
-        """Return the members that have joined since the cursor was drained, if it needs them.
+        """Return the members that have joined since the cursor was drained, and that it lacks.
 
-        All their writes are after the cursor, so it continues at the start of their logs.
+        All their writes are after the cursor, so it continues at the start of their logs. One that
+        was joining at that time may have earlier writes, and is read so only if it is needed.
         """
         cursor, members = page.cursor, set(page.members)
         known = set(map(node_of, cursor.numbers))
-        owning = self._find_ownership(page.request.table)
-        if has_same_owners(cursor.whole, owning.safe_since, owning.resized):
-            known &= members
-        has_losses = cursor.gone or cursor.exposure
-        if not known or not known < members or has_losses or cursor.epoch > self._state.ring.epoch:
+        is_ahead = cursor.epoch > self._state.ring.epoch
+        if not known or is_ahead or cursor.exposure or cursor.gone > len(cursor.gone_nodes):
             return set()
+        lacking = {n for n in members - known if workers.node_of(n) not in cursor.gone_nodes}
+        if not lacking:
+            return set()
+        owning = self._find_ownership(page.request.table)
         since = cursor.whole
         if since < owning.since:  # it may have been drained mid-change, while a joiner was silent
             since = min(since, owning.previous_since + 1)
-        joined = {node for node in members if self._joined(node) >= max(1, since)}
-        resumes = all(each.reaches for node, each in page.answers.items() if node in known)
-        is_small = count_nodes(members - joined) <= SMALL_CLUSTER_NODES
-        is_needed = is_small or not owning.covered(known)
-        return joined - known if resumes and is_needed and page.region is None else set()
+        joined = self._select_joined(page, max(1, since))
+        is_small = workers.count_nodes(members - joined) <= SMALL_CLUSTER_NODES
+        if is_small or not owning.covered(known):
+            return lacking & joined
+        return lacking & self._select_joined(page, cursor.whole + 1)
+
+    def _select_joined(self, page: _Page, first_epoch: int) -> set[NodeId]:
+        return {node for node in page.members if self._joined(node) >= first_epoch}
 
     def _discount_eviction(self, owning: TableOwnership, page: _Page) -> TableOwnership:
         """Require more of the remaining owners instead of the evicted ones, if that suffices."""

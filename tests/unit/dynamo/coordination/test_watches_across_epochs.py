@@ -35,6 +35,8 @@ def page(cluster: MembershipCluster, at: NodeId, cursor: bytes) -> tuple[list[by
     """Return the keys changed after `cursor`, and the next cursor."""
     answer = ask(cluster, at, cursor)
     assert isinstance(answer, WatchResponse), answer
+    if answer.left and not answer.keys:  # this page has only added a new member to the cursor
+        return page(cluster, at, answer.cursor)
     return [parse_item_key(key)[2] for key in answer.keys], answer.cursor
 
 
@@ -105,5 +107,4 @@ def test_a_cursor_reads_all_new_owners_from_their_start() -> None:
         if {N4, N5, N6} == set(ring.preference_list(cluster.place(key)[0], 3))
     )
     cluster.put_ok(N1, key, b"new")
-    _, cursor = page(cluster, N4, cursor)
     assert page(cluster, N4, cursor)[0] == [key]

@@ -6,7 +6,7 @@ import pytest
 from clusters import disk_cluster
 from clusters.disk_cluster import SESSION, DiskCluster, done
 from clusters.follower import Follower
-from clusters.membership_cluster import CART, N1, N2, N3, N4, N5, MembershipCluster
+from clusters.membership_cluster import CART, KEYS, N1, N2, N3, N4, N5, MembershipCluster
 
 from dynamo.errors import Code
 from dynamo.messages.stream import REPAIR_QUERY, WATCH, RepairQuery, Watch, WatchResponse
@@ -16,7 +16,8 @@ from dynamo.model.types import NodeId
 from dynamo.repair.anti_entropy import service
 from dynamo.ring.history import FORMER_LOGS_MAX, RingHistory
 
-N6 = NodeId("n6")
+N6, N7 = NodeId("n6"), NodeId("n7")
+STRONG = 8
 
 
 @pytest.fixture
@@ -80,18 +81,18 @@ def test_a_forgotten_exposure_starts_another_repair(exposed, monkeypatch) -> Non
     assert not decode_cursor(exposed.cursor).exposure
 
 
-def ask(cluster: MembershipCluster, cursor: bytes) -> Any:
+def ask(cluster: MembershipCluster, cursor: bytes, table: int = CART) -> Any:
     id = cluster.next_id()
-    cluster.ask(N1, Watch(WATCH, id, 300, CART, cursor))
+    cluster.ask(N1, Watch(WATCH, id, 300, table, cursor))
     cluster.pass_ms(400)
     return cluster.answers[id]
 
 
-def resume(cluster: MembershipCluster, cursor: bytes) -> set[bytes] | Code:
+def resume(cluster: MembershipCluster, cursor: bytes, table: int = CART) -> set[bytes] | Code:
     """Return the keys of the next few pages, or the code that ends the stream."""
     keys: set[bytes] = set()
     for _ in range(3):
-        if not isinstance(answer := ask(cluster, cursor), WatchResponse):
+        if not isinstance(answer := ask(cluster, cursor, table), WatchResponse):
             return answer.code
         cursor = answer.cursor
         keys |= {parse_item_key(key)[2] for key in answer.keys}
@@ -151,6 +152,48 @@ def test_a_saved_cursor_ends_if_the_new_owners_of_a_write_were_all_rebuilt() -> 
         cluster.lose_disk(node, cluster.cores[N1].topology)
         settle(cluster)
     assert resume(cluster, cursor) == Code.CURSOR_TOO_OLD
+
+
+@pytest.mark.slow
+def test_a_saved_strong_cursor_ends_if_a_majority_came_and_went() -> None:
+    cluster = MembershipCluster(partitions=32)
+    cursor = ask(cluster, b"", STRONG).cursor
+    grow(cluster, N4, N5)
+    assert resume(cluster, cursor, STRONG) == set()
+    remove(cluster, N4, N5)
+    assert resume(cluster, cursor, STRONG) == Code.CURSOR_TOO_OLD
+
+
+@pytest.mark.slow
+def test_a_saved_cursor_reads_the_joined_nodes_after_an_old_one_has_left() -> None:
+    """The node that takes over from the old one does not report what it has copied."""
+    cluster = MembershipCluster(founding=4, partitions=32)
+    cursor = ask(cluster, b"").cursor
+    first = grow(cluster, N5, N6)
+    for key in KEYS:
+        cluster.put_ok(N1, key, b"new")
+    remove(cluster, N2)
+    assert resume(cluster, cursor) == {first, *KEYS}
+
+
+@pytest.mark.slow
+def test_a_saved_cursor_survives_the_new_disk_of_one_joined_node() -> None:
+    cluster = MembershipCluster(partitions=32)
+    cursor = ask(cluster, b"").cursor
+    keys = {grow(cluster, N4, N5, N6), grow(cluster, N7)}
+    cluster.lose_disk(N7, cluster.cores[N1].topology)
+    settle(cluster)
+    assert resume(cluster, cursor) == keys
+
+
+@pytest.mark.slow
+def test_joins_do_not_expose_a_periodic_consumer() -> None:
+    cluster = MembershipCluster(partitions=32)
+    cursor = ask(cluster, b"").cursor
+    grow(cluster, N4, N5)
+    cursor = ask(cluster, ask(cluster, cursor).cursor).cursor
+    key = grow(cluster, N6)
+    assert resume(cluster, cursor) == {key}
 
 
 @pytest.mark.slow
