@@ -16,10 +16,10 @@ from dynamo_client import Record, Records
 from dynamo_ddb.auth.callers import Caller
 from dynamo_ddb.errors import ServiceUnavailable, ValidationException, invalid_parameter
 from dynamo_ddb.expressions import KeyRange
-from dynamo_ddb.memory import MemoryBudget
 from dynamo_ddb.operations import throttling
 from dynamo_ddb.operations.capacity import ConsumedCapacity
 from dynamo_ddb.pacing import DENSE_ITEM_BYTES, Pacer
+from dynamo_ddb.tables.catalog import Catalog
 from dynamo_ddb.tables.resume_keys import ResumeKeys
 from dynamo_ddb.tables.table import SecondaryIndex, Table
 
@@ -110,8 +110,7 @@ class PageSource:
     def parse_start(self, raw: object) -> Start:
         """Return the position of an `ExclusiveStartKey`, whose item need not exist."""
         key = normalize_item(raw)
-        is_cursor = key.keys() == {CURSOR_ATTRIBUTE} != set(self._key_names)
-        if is_cursor and "B" in key[CURSOR_ATTRIBUTE]:
+        if self._is_cursor(key) and "B" in key[CURSOR_ATTRIBUTE]:
             content = b64decode(key[CURSOR_ATTRIBUTE]["B"])
             if len(content) > _RANGE_ID_BYTES:
                 return Cursor(content[:_RANGE_ID_BYTES], content[_RANGE_ID_BYTES:])
@@ -203,7 +202,7 @@ class PageSource:
         limit: int | None,
         select: Callable[[Item], Item | None] | None,
         capacity: ConsumedCapacity | None,
-        memory: MemoryBudget,
+        catalog: Catalog,
     ) -> Page:
         """Read one page. `select` filters and projects; a local index shows it whole items.
 
@@ -220,12 +219,16 @@ class PageSource:
         last: tuple[Record, Item] | None = None
         while last_key is None:  # Other requests get a turn after each fetch.
             largest, has_skipped = 0, False
-            async with memory.reserve(self._estimate_fetch_bytes(limit)):
+            async with catalog.read_memory.reserve(self._estimate_fetch_bytes(limit)):
                 try:
                     records = await fetch(FETCHED_ITEMS)
                 except _OutOfTime as stop:
                     last_key = stop.last_key if last is None else self._extract_key(last[1])
                     records = []
+                    if self._is_cursor(last_key) and not await catalog.allows_cursors():
+                        last_key = None
+                        self._started_s = asyncio.get_running_loop().time()
+                        continue
                 for record in records:
                     loaded = load_quickly(record.value, (record.key, record.sort_key))
                     whole, whole_size = loaded or await self.table.load_or_skip(record)
@@ -263,6 +266,9 @@ class PageSource:
         if capacity:
             capacity.add_read(self.table, size, self._is_consistent, self.index)
         return Page(items, count, last_key)
+
+    def _is_cursor(self, key: Item) -> bool:
+        return key.keys() == {CURSOR_ATTRIBUTE} != set(self._key_names)
 
     def _extract_key(self, entry: Item) -> Item:
         return {name: entry[name] for name in self._key_names}

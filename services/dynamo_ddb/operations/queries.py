@@ -103,8 +103,9 @@ async def _respond(
 
     capacity = ConsumedCapacity.requested(request)
     is_plain = condition is None and projection is None and not is_whole
-    limit, memory = request.get("Limit"), context.catalog.read_memory
-    page = await source.read_page(fetch, limit, None if is_plain else select, capacity, memory)
+    page = await source.read_page(
+        fetch, request.get("Limit"), None if is_plain else select, capacity, context.catalog
+    )
     response: Members = {"Count": len(page.items), "ScannedCount": page.scanned_count}
     if request.get("Select") != "COUNT":
         response["Items"] = page.items

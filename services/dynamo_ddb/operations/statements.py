@@ -207,7 +207,7 @@ async def _select_page(
             source.authorize(context.caller, keys)
         fetch = _query_ranges(source, plan.ranges, plan.descending, after, limit)
     select = partial(_select, source, plan)
-    page = await source.read_page(fetch, limit, select, capacity, context.catalog.read_memory)
+    page = await source.read_page(fetch, limit, select, capacity, context.catalog)
     if page.last_key is None:
         return {"Items": page.items}
     token = urlsafe_b64encode(msgspec.json.encode([_hash_statement(request), page.last_key]))

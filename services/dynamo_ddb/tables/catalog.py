@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
+from dynamo.protocol import V_BOOKMARKS
 from dynamo.transactions.dynamodb.definition import TableDefinition, is_definition, load_definition
 from dynamo_client import Database, TableInfo, TableSpec, UnknownTable
 from dynamo_ddb.errors import ResourceInUseException, ResourceNotFoundException
@@ -15,6 +16,8 @@ from dynamo_ddb.tables.throughput import build_limits
 
 CACHED_TABLES_MAX = 1024
 """Prepared tables. The oldest is dropped."""
+PROTOCOL_TIMEOUT_MS = 1000
+"""How long a page waits for a silent node's protocol version. Any other node's is as good."""
 
 
 class Catalog:
@@ -29,6 +32,17 @@ class Catalog:
         """For requests that read many items."""
         self.resume_keys = ResumeKeys()
         self._tables: dict[str, Table] = {}
+        self._database = database
+        self._protocol = 0
+
+    async def allows_cursors(self) -> bool:
+        """Return whether every gateway can resume a page that ends at no item's key.
+
+        Until the upgrade is finalized, the next request may reach a gateway of the last release.
+        """
+        if self._protocol < V_BOOKMARKS:
+            self._protocol = await self._database.active_protocol(timeout_ms=PROTOCOL_TIMEOUT_MS)
+        return self._protocol >= V_BOOKMARKS
 
     def recall(self, name: str) -> Table | None:
         """Return what `find` would with `cached`, if that takes no request and has not changed."""

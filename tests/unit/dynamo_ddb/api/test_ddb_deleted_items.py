@@ -4,10 +4,12 @@ import pytest
 from drivers.ddb_clients import build_key_schema, build_types
 from timing.polling import poll
 
+from dynamo.protocol import PROTOCOL_MAX
 from dynamo.replica import range_reader
 from dynamo.transactions.storage import retrying
 from dynamo_client.sync import connect
 from dynamo_ddb.operations import pages
+from dynamo_ddb.tables import catalog
 
 pytestmark = pytest.mark.slow
 
@@ -89,3 +91,13 @@ def test_scan(ddb, index):
 def test_partiql(ddb, source):
     request = {"Statement": f"SELECT * FROM {source}"}
     read_pages(ddb.execute_statement, request, "NextToken", "NextToken")
+
+
+@pytest.mark.parametrize(("operation", "fields"), [("scan", {}), ("query", KIND)])
+def test_no_page_ends_at_a_cursor_before_the_upgrade_is_finalized(
+    ddb, monkeypatch, operation, fields
+):
+    monkeypatch.setattr(catalog, "V_BOOKMARKS", PROTOCOL_MAX + 1)
+    found = [*ddb.get_paginator(operation).paginate(**TABLE, **fields)]
+    assert [item for page in found for item in page["Items"]] == JOBS
+    assert not any(pages.CURSOR_ATTRIBUTE in page.get("LastEvaluatedKey", ()) for page in found)
