@@ -44,7 +44,7 @@ class OnFields:
 class Unchecked(NamedTuple):
     """A restored value. If it is older than an index and invalid for it, the index omits it.
 
-    It may also be older than the limit on its size before compression.
+    It may also be older than the limit on its size before compression, as may an imported one.
     """
 
     value: Any

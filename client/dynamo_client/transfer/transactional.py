@@ -3,6 +3,7 @@
 Items are read and written one at a time like any client's, so indexes and the stream follow.
 """
 
+import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,9 +17,9 @@ from dynamo.toolkit.process.files import write_atomically
 from dynamo.toolkit.process.tasks import finish_in_thread
 from dynamo.transactions.dynamodb.stored_items import Checked, MalformedItem
 from dynamo.transactions.expiry import check_expiry
-from dynamo.transactions.storage.envelope import check_uncompressed
+from dynamo.transactions.storage.envelope import UNCOMPRESSED_BYTES_MAX, encode_image
 from dynamo.transactions.table_model import DynamoDBModel, TableModel
-from dynamo.transactions.values import KEEP, Record
+from dynamo.transactions.values import KEEP, Record, Unchecked
 from dynamo_client.database import Database
 from dynamo_client.transfer.export_files import (
     can_resume,
@@ -99,7 +100,8 @@ class ItemWriter:
     def check(self, row: Row) -> None:
         """Raise InvalidRequest if the table cannot hold the row. Safe in the reader's thread."""
         item = self._model.build_item(decode_row(row, self._model), (row.key, row.sort_key))
-        check_uncompressed(row.payloads[0], self._register_bytes)
+        if _is_oversized(row):
+            encode_image(item.value, self._register_bytes, row.payloads[0], bytes_max=sys.maxsize)
         if (expiry := self._model.info.spec.expiry) is not None:
             check_expiry(expiry, item.value, self._started_ms)
 
@@ -112,7 +114,11 @@ class ItemWriter:
     async def _put(self, row: Row) -> None:
         """An unchanged item is kept, so that a repeated import adds nothing to the stream."""
         value, is_same = MSGPACK.decode(row.payloads[0]), self._model.is_same
-        new = Checked(value) if isinstance(self._model, DynamoDBModel) else value
+        new = value
+        if isinstance(self._model, DynamoDBModel):
+            new = Checked(value)
+        elif _is_oversized(row):
+            new = Unchecked(value)
         existed: bool | None = None
 
         def replace(old: Any) -> Any:
@@ -127,6 +133,11 @@ class ItemWriter:
             self._report.unchanged += 1
         else:
             self._report.count_write(existed)
+
+
+def _is_oversized(row: Row) -> bool:
+    """An export may hold such a value of an earlier release, so it need only fit compressed."""
+    return len(row.payloads[0]) > UNCOMPRESSED_BYTES_MAX
 
 
 def decode_row(row: Row, model: TableModel) -> Any:

@@ -196,8 +196,8 @@ def encode_image(
 ) -> bytes | None:
     """Encode a value so that two fit a register. Raises CannotEncode, ValueTooLarge.
 
-    `encoded` is the value in MSGPACK, if that is at hand. `bytes_max` is passed to
-    `check_uncompressed`.
+    `encoded` is the value in MSGPACK, if that is at hand. `bytes_max` limits that form, unless
+    a register is larger.
     """
     if value is None:
         return None
@@ -206,7 +206,7 @@ def encode_image(
     limit = max((register_bytes - _OVERHEAD_BYTES) // 2, register_bytes // 4)
     if len(image) <= limit - _MARGIN_BYTES:
         return image
-    check_uncompressed(image, register_bytes, bytes_max=bytes_max)
+    _check_uncompressed(image, max(bytes_max, register_bytes))
     image = min(image, _COMPRESSED + zlib.compress(image), key=len)
     if len(image) > limit - _MARGIN_BYTES and (packed := pack_item(value)) is not None:
         packed = _PACKED + packed
@@ -220,11 +220,7 @@ def encode_image(
     return image
 
 
-def check_uncompressed(
-    encoded: bytes, register_bytes: int, *, bytes_max: int = UNCOMPRESSED_BYTES_MAX
-) -> None:
-    """Raise ValueTooLarge if a value in MSGPACK exceeds both `bytes_max` and a register."""
-    limit = max(bytes_max, register_bytes)
+def _check_uncompressed(encoded: bytes, limit: int) -> None:
     if len(encoded) > limit:
         raise ValueTooLarge(
             f"the value has {len(encoded)} bytes before compression; the limit is {limit}"

@@ -4,6 +4,7 @@ import asyncio
 import json
 from decimal import Decimal
 from functools import reduce
+from random import Random
 
 import grpc
 import msgpack
@@ -107,13 +108,15 @@ async def test_an_export_keeps_them(cluster, tmp_path, table, extension):
             assert MSGPACK.encode(await copy.get(key)) == MSGPACK.encode(value)
 
 
-async def test_an_import_can_skip_a_row_that_is_too_large_before_compression(cluster, tmp_path):
-    file, values = tmp_path / "items.jsonl", {"large": "z" * UNCOMPRESSED_BYTES_MAX, "small": "z"}
+async def test_an_import_takes_each_value_that_an_earlier_release_could_store(cluster, tmp_path):
+    file = tmp_path / "items.jsonl"
+    large = "z" * UNCOMPRESSED_BYTES_MAX
+    values = {"large": large, "dense": large + Random(1).randbytes(1 << 20).hex(), "small": "z"}
     file.write_text("\n".join(json.dumps({"key": k, "value": v}) for k, v in values.items()))
     await run(cluster, "import", "copy", file, "--skip-invalid")
     async with connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
         copy = db.transactions.table("copy")
-        assert [await copy.get(key) for key in values] == [None, "z"]
+        assert [await copy.get(key) for key in values] == [large, None, "z"]
 
 
 @pytest.mark.parametrize("table", TABLES)
