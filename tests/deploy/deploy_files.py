@@ -43,10 +43,10 @@ def run_tool(*command: str | Path, stdin: str = "") -> str:
     return done.stdout
 
 
-def render_chart(values: Document) -> dict[tuple[str, str], Document]:
+def render_chart(values: Document, *options: str) -> dict[tuple[str, str], Document]:
     """Return the objects of release `dynamo` in namespace `shop`, by kind and name."""
     command = ("helm", "template", "dynamo", CHART, "--namespace", "shop", "--values", "-")
-    objects = yaml.safe_load_all(run_tool(*command, stdin=json.dumps(values)))
+    objects = yaml.safe_load_all(run_tool(*command, *options, stdin=json.dumps(values)))
     return {(each["kind"], each["metadata"]["name"]): each for each in objects if each}
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from deploy_files import CHART, Document, needs_outside_ci, render_chart
 
-from dynamo.config import ClusterConfig, Limits
+from dynamo.config import NODES_MAX, SUPPORTED_PARTITIONS, ClusterConfig, Limits
 from dynamo_node.config.loader import parse
 from dynamo_node.network.exposure import check_exposure
 
@@ -89,6 +89,34 @@ def test_the_pods_trust_the_network_only_if_told_to(mode: str | None) -> None:
 def test_the_chart_creates_certificates_only_if_it_is_given_none() -> None:
     cases = [{}, BASE, {"tls": {"mode": "disabled"}}]
     assert [("Job", "dynamo-tls") in render_chart(each) for each in cases] == [True, False, False]
+
+
+def build_sized_values(partitions: int, nodes: int, *, exists: bool = False) -> Document:
+    regions = [
+        {"name": "eu", "release": "dynamo", "domain": "shop.svc.cluster.local", "replicas": 3},
+        {"name": "us", "release": "dynamo-us", "domain": "us.internal", "replicas": nodes - 3},
+    ]
+    cluster = {"id": "ab" * 8, "partitions": partitions, "existing": exists}
+    return BASE | {"cluster": cluster, "region": "eu", "regions": regions}
+
+
+def test_the_largest_supported_cluster_installs() -> None:
+    assert render_chart(build_sized_values(SUPPORTED_PARTITIONS, NODES_MAX))
+
+
+@pytest.mark.parametrize(
+    ("partitions", "nodes", "limit"),
+    [
+        (2 * SUPPORTED_PARTITIONS, 6, f"{SUPPORTED_PARTITIONS} partitions"),
+        (256, NODES_MAX + 1, f"{NODES_MAX} nodes"),
+    ],
+)
+def test_only_an_existing_cluster_may_be_larger(partitions: int, nodes: int, limit: str) -> None:
+    values = build_sized_values(partitions, nodes)
+    with pytest.raises(AssertionError, match=f"up to {limit}"):
+        render_chart(values)
+    assert render_chart(values, "--is-upgrade")
+    assert render_chart(build_sized_values(partitions, nodes, exists=True))
 
 
 def test_a_hung_node_is_killed_after_about_two_minutes() -> None:

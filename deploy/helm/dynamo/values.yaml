@@ -12,7 +12,7 @@ imagePullSecrets: []
 
 cluster:
   id: "" # default: derived from the namespace and the release name
-  partitions: 256 # cannot be changed later
+  partitions: 256 # up to 4096; cannot be changed later
   # Set it once the cluster holds data. The pods then never found a cluster, even if every volume is lost.
   existing: false
   foundingLimits: null # optional once `limits` have changed; see docs/reference/operations.md

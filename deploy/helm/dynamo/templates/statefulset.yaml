@@ -3,6 +3,19 @@
 {{- $scheme := ternary "https" "http" (not (empty $tls.node)) }}
 {{- /* `helm upgrade --reuse-values` from an older chart lacks this value. */}}
 {{- $wait := int (ternary .Values.safeStopWaitSeconds 600 (hasKey .Values "safeStopWaitSeconds")) }}
+{{- /* The pods refuse to found a larger cluster, but one of an earlier release may be larger. */}}
+{{- if and .Release.IsInstall (not .Values.cluster.existing) }}
+{{- $nodes := 0 }}
+{{- range .Values.regions }}
+{{- $nodes = add $nodes (int .replicas) }}
+{{- end }}
+{{- $remedy := "use fewer, or set cluster.existing=true if the cluster exists" }}
+{{- if gt (int .Values.cluster.partitions) 4096 }}
+{{- fail (printf "a new cluster may have up to 4096 partitions, not %d; %s" (int .Values.cluster.partitions) $remedy) }}
+{{- else if gt $nodes 100 }}
+{{- fail (printf "a new cluster may have up to 100 nodes, not %d; %s" $nodes $remedy) }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
