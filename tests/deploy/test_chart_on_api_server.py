@@ -171,7 +171,7 @@ async def _check_plain_release(plane: ControlPlane, name: str) -> None:
     plane.deploy(name, PLAINTEXT)
     await plane.expect(name, "pods", 3)
     with pytest.raises(AssertionError, match="this release runs without TLS"):
-        plane.deploy(name, {})
+        plane.deploy(name, {"replicas": 3})  # Without any value, Helm reuses the previous ones.
     plane.deploy(name, PLAINTEXT | {"replicas": 5, "cluster": {"existing": True}, "shop": PLAIN})
     await plane.expect(name, "persistentvolumeclaims", 5)
     await plane.expect(name, "pods", 5 + WORKLOADS)  # no controller acts on the autoscalers
