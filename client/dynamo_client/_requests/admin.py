@@ -87,8 +87,8 @@ async def change_members(
     """Submit a membership command. Raises Unavailable, InvalidRequest.
 
     It is repeated while it is undecided. Without `planned_epoch` it is for the latest ring, and is
-    also repeated while the node is busy, or if an epoch that changed only tables came first: the
-    nodes decide such epochs automatically.
+    also repeated while the node is busy, or if an epoch that kept the target members came first:
+    the nodes decide such epochs automatically, to change tables or to finish a ring change.
     """
     deadline_ms, members = router.calls.now_ms() + timeout_ms, _list_members(router)
     while True:
@@ -169,9 +169,9 @@ def _outline(rings: Rings) -> list[object]:
     return [(ring.members, [region.name for region in ring.regions]) for ring in rings.both]
 
 
-def _list_members(router: Router) -> set[tuple[Member, ...]]:
-    """Return the members of the ring and, if they differ, those of its target."""
-    return {ring.members for ring in router.view.rings.both}
+def _list_members(router: Router) -> tuple[Member, ...]:
+    """Return the members that the ring will have once any change has finished."""
+    return router.view.rings.both[-1].members
 
 
 async def change_table(

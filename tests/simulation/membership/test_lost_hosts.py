@@ -1,5 +1,6 @@
 """After most hosts are lost, `force` and `replace` end with all that the survivors had."""
 
+import asyncio
 from dataclasses import replace
 from typing import Any
 
@@ -163,5 +164,26 @@ def test_a_member_command_without_a_response_has_an_unknown_outcome() -> None:
             await db.change_members("weight", "n1", 2.0, timeout_ms=300)
         assert simulation.cluster.topology.epoch > 1
         assert raised.value.outcome == "unknown"
+
+    Simulation(1, SHAPE).run(scenario)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_member_command_is_repeated_unless_the_target_has_changed(is_cancelled: bool) -> None:
+    """The change under way ends, or is cancelled, before the client has heard of it."""
+
+    async def scenario(simulation: Simulation, db: Database) -> None:
+        cluster = simulation.cluster
+        await db.change_members("weight", "n1", 2.0)
+        for node in cluster.machines:
+            cluster.network.route(node, CLIENT).wan_ms = 500
+        if is_cancelled:
+            cancel = asyncio.ensure_future(db.change_members("cancel"))
+        await simulation.until(lambda: cluster.topology.target is None)
+        assert db.target() is not None
+        response = await db.change_members("weight", "n2", 2.0, timeout_ms=20_000)
+        assert response.verdict == ("refused" if is_cancelled else "won")
+        if is_cancelled:
+            assert (await cancel).verdict == "won"
 
     Simulation(1, SHAPE).run(scenario)
