@@ -1177,8 +1177,11 @@ class StrongTable(Memoizing, Generic[V, MaybeV]):
         register = await read_register(router, place.table, key, item.version, expiry_ms, until_ms)
         if register is None:  # the item has changed, so the write will meet a conflict
             return KEEP
-        stamp = max((operation_stamp(id) for id, _ in list_puts(register)), default=0)
         # A caller's touch or increment replaces the receipt of its put, and has a later stamp.
+        puts = [(operation_stamp(id), version) for id, version in list_puts(register)]
+        stamp, version = max(puts, default=(0, 0))
+        if version != register.version and renewal.outlasts_write(expiry_ms, stamp):
+            stamp = 0  # a later write, which left no such receipt, may have set the expiry
         known = stamp or register.newest_stamp
         if known and not renewal.is_own(expiry_ms, known):
             return None

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -148,6 +149,38 @@ def test_an_update_does_not_guess_whose_ttl_a_counter_has(db: sync.Database) -> 
     with pytest.raises(sync.InvalidRequest, match='ttl="keep"'):
         table.update("attempts", lambda count: count + 1)
     assert table.get("attempts").value == 1
+
+
+@contextmanager
+def open_after_another_clients_put(ttl: str | None, age: str) -> Iterator[sync.StrongTable[int]]:
+    """Yield a table with a TTL of an hour, whose item `ann` another client has written."""
+    with ThreadedCluster(1) as cluster:
+        with sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+            db.create_table("codes", conflict_rule="strong", ttl="1h")
+            db.strong("codes").put("ann", 0, ttl=ttl)
+        cluster.advance_clock(age)
+        with sync.connect(cluster.seeds, timeout_ms=20_000) as db:
+            yield db.strong("codes")
+
+
+@pytest.mark.parametrize("calls", ["increment", "put increment", "put touch"])
+def test_an_earlier_put_does_not_hide_a_later_values_own_ttl(calls: str) -> None:
+    with open_after_another_clients_put(ttl="5m", age="2h") as table:
+        if "put" in calls:
+            table.put("ann", 0, ttl="5m")
+        change = table.touch if "touch" in calls else table.increment
+        change("ann", ttl="5m")
+        before = table.expires_at("ann")
+        with suppress(sync.InvalidRequest):  # the item may not show whose TTL it has
+            table.update("ann", lambda count: count + 1)
+        assert table.expires_at("ann") == before
+
+
+def test_an_item_that_another_client_has_put_is_renewed_after_an_increment() -> None:
+    with open_after_another_clients_put(ttl=None, age="30m") as table:
+        table.increment("ann")
+        before = table.expires_at("ann")
+        assert table.update("ann", lambda count: count + 1).expires_at > before
 
 
 async def test_queued_updates_keep_an_item_permanent(seeds: str) -> None:

@@ -37,6 +37,10 @@ class TtlRenewal(NamedTuple):
         """Return whether the table's TTL, counted from now, ends before this expiry."""
         return expiry_ms > self._read_time_ms() + self.table.ttl_ms + FUTURE_MS
 
+    def outlasts_write(self, expiry_ms: int, stamp: int) -> bool:
+        """Return whether the table's TTL, counted from this stamp, ends before this expiry."""
+        return expiry_ms > (stamp >> LOGICAL_BITS) + self.table.ttl_ms + FUTURE_MS
+
     def may_be_own(self, expiry_ms: int) -> bool:
         """Return False if `is_own` is false, whenever the item was written."""
         return _is_short(expiry_ms, self._read_time_ms(), self.table.ttl_ms)
