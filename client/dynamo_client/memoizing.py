@@ -210,6 +210,13 @@ class _Method:
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return self._call(*args, **kwargs)
 
+    def __eq__(self, other: object) -> bool:
+        """Each binding makes a new object, and bound methods compare their functions."""
+        return isinstance(other, _Method) and self._call is other._call
+
+    def __hash__(self) -> int:
+        return hash(self._call)
+
     def __get__(self, instance: object, owner: type | None = None) -> Callable[..., Any]:
         if instance is None:
             return self._call

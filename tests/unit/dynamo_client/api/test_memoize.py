@@ -445,6 +445,25 @@ async def test_a_method_is_invalidated_for_its_instance(
             await settle(shop.wrapped.invalidate("tea"))
 
 
+def test_memoized_methods_compare_like_other_methods() -> None:
+    decorate = sync.Client("127.0.0.1:1").mapping("results").memoize("1h")
+
+    @dataclass
+    class Shop:
+        @decorate
+        def price(self) -> int:
+            return 1
+
+        @decorate
+        def stock(self) -> int:
+            return 2
+
+    shop = Shop()
+    other = Shop()
+    assert shop.price == shop.price
+    assert len({shop.price, shop.price, shop.stock, other.price}) == 3
+
+
 def test_a_memoized_function_is_pickled_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     memoized = sync.Client("127.0.0.1:1").mapping("results").memoize("1h")(count_calls)
     monkeypatch.setitem(globals(), "count_calls", memoized)
