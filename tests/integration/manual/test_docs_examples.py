@@ -146,6 +146,13 @@ def test_an_example_runs(
     assert "Traceback" not in capsys.readouterr().err
 
 
+def test_no_example_drops_a_plain_table_in_place_of_its_transactional_one() -> None:
+    """`db.drop_table` prefers a plain table of the same name, which the reader may have."""
+    for example in EXAMPLES:
+        for name in re.findall(r'transactions\.create_table\(\s*("[^"]+")', example.text):
+            assert f"db.drop_table({name}" not in example.text, f"{example.path}:{example.line}"
+
+
 @pytest.mark.slow
 @pytest.mark.integration
 def test_the_example_tests_pass(tmp_path: Path) -> None:
