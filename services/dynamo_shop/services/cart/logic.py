@@ -116,10 +116,20 @@ def change_shown_line(
 
 @as_shop_errors()
 def merge_guest_cart(cart: CartState, guest: CartState, guest_id: str, now_ms: int) -> CartState:
-    """Also reduce the copies that a merge across a partition made before the guest's reduction."""
-    merged = cart_state.merge_guest_cart(cart, guest, guest_id, now_ms)
+    """Also carry reductions between the guest's edits and their copies.
+
+    A copy can precede a reduction, after a merge across a partition or a retry in an outage. Both
+    are reduced first, because the merge takes a copy with other units for another change.
+    """
     copies = {derive_guest_id(guest_id, id): units for id, units in _list_reduced(guest).items()}
-    return _reduce_edits(merged, copies, now_ms)
+    cart = _reduce_edits(cart, copies, now_ms)
+    left = _list_reduced(cart)
+    if left:
+        originals = {id: left.get(derive_guest_id(guest_id, id)) for id in guest.edits}
+        guest = _reduce_edits(guest, {id: n for id, n in originals.items() if n}, now_ms)
+    merged = cart_state.merge_guest_cart(cart, guest, guest_id, now_ms)
+    new = copies.keys() & (merged.edits.keys() - cart.edits.keys())
+    return _record_reductions(merged, {id: merged.edits[id] for id in new}, now_ms)
 
 
 def _reduce_edits(cart: CartState, units: Mapping[str, int], now_ms: int) -> CartState:
@@ -129,7 +139,11 @@ def _reduce_edits(cart: CartState, units: Mapping[str, int], now_ms: int) -> Car
         for id, edit in cart.edits.items()
         if edit.quantity > units.get(id, edit.quantity)
     }
-    marks = {f"reduced {id} {units[id]}": now_ms for id in edits}
+    return _record_reductions(cart, edits, now_ms)
+
+
+def _record_reductions(cart: CartState, edits: Mapping[str, LineEdit], now_ms: int) -> CartState:
+    marks = {f"reduced {id} {edit.quantity}": now_ms for id, edit in edits.items()}
     return cart.merge(CartState(edits, marks)) if edits else cart
 
 

@@ -218,3 +218,27 @@ def test_a_reduced_addition_changes_the_context_and_is_still_a_retry() -> None:
     assert context_of(reduced) != context_of(cart)
     assert add_item(reduced, "mug", 5, "first", 2) is reduced
     assert lines(clear_observed(reduced, context_of(reduced), "bought", 3)) == []
+
+
+@pytest.mark.parametrize(("in_account", "in_guest"), [(3, 1), (1, 3), (2, 1), (1, 2), (1, 1)])
+def test_a_retry_in_an_outage_counts_once_after_a_reduction(in_account: int, in_guest: int) -> None:
+    def add_and_reduce(cart_id: str, request_id: str, quantity: int) -> CartState:
+        cart = add_item(EMPTY, "mug", 3, request_id, NOW_MS)
+        shown = ShownLine(cart_id, context_of(cart), 3)
+        return change_shown_line(cart, shown, "mug", quantity, "page", NOW_MS)
+
+    cart = add_and_reduce("ann", "r", in_account)
+    guest = add_and_reduce("guest", "merge-as:r", in_guest)
+    merged = merge_guest_cart(cart, guest, "guest", NOW_MS)
+    assert lines(merged) == [("mug", 1)]
+    assert merge_guest_cart(merged, guest, "guest", NOW_MS) is merged
+
+
+def test_the_copy_of_a_reduced_addition_is_still_a_retry() -> None:
+    stale = add_item(EMPTY, "mug", 3, "merge-as:r", NOW_MS)
+    shown = ShownLine("guest", context_of(stale), 3)
+    guest = change_shown_line(stale, shown, "mug", 1, "page", NOW_MS)
+    cart = merge_guest_cart(EMPTY, guest, "guest", NOW_MS)
+    assert lines(cart) == [("mug", 1)]
+    assert merge_guest_cart(cart, stale, "guest", NOW_MS) is cart
+    assert add_item(cart, "mug", 3, "r", NOW_MS) is cart
