@@ -11,10 +11,11 @@ from dynamo_protos.shop import (
     vault_pb2,
     vault_pb2_grpc,
 )
+from dynamo_shop.runtime.clients.currencies import list_currencies
 from dynamo_shop.runtime.peers import Peers, call_with_retries
 from dynamo_shop.util.deadline import Deadline
 
-CURRENCY = "EUR"
+PREFERRED_CURRENCY = "EUR"
 ADDRESS = common_pb2.Address(
     street_address="Keizersgracht 1", postal_code="1015 CC", city="Amsterdam", country="NL"
 )
@@ -32,6 +33,7 @@ class Customer:
     """A new user with an empty cart."""
 
     def __init__(self, peers: Peers) -> None:
+        self._peers = peers
         self.user_id = f"demo-{secrets.token_hex(4)}"
         self._carts = peers.stub("cart", cart_pb2_grpc.CartServiceStub)
         self._checkout = peers.stub("checkout", checkout_pb2_grpc.CheckoutServiceStub)
@@ -51,9 +53,15 @@ class Customer:
         ]
         return carts[-1]
 
+    async def choose_currency(self) -> str:
+        """Return the customer's own currency if the shop sells in it, and otherwise the shop's."""
+        listed = await list_currencies(self._peers, TIMEOUT_MS)
+        is_on_sale = PREFERRED_CURRENCY in listed.currency_codes
+        return PREFERRED_CURRENCY if is_on_sale else listed.shop_currency_code
+
     async def quote(self) -> checkout_pb2.Quote:
         request = checkout_pb2.CreateQuoteRequest(
-            cart_id=self.user_id, address=ADDRESS, currency_code=CURRENCY
+            cart_id=self.user_id, address=ADDRESS, currency_code=await self.choose_currency()
         )
         return await call_with_retries(self._checkout.CreateQuote, request, Deadline(TIMEOUT_MS))
 
@@ -73,7 +81,7 @@ class Customer:
             idempotency_key=secrets.token_hex(16),
             user_id=self.user_id,
             cart_id=self.user_id,
-            currency_code=CURRENCY,
+            currency_code=await self.choose_currency(),
             address=ADDRESS,
             email=f"{self.user_id}@example.com",
             card_token=token,

@@ -1,5 +1,6 @@
-"""`dynamo-shop demo` waits a bounded time for a starting shop."""
+"""`dynamo-shop demo` waits a bounded time for a starting shop, and pays in a currency on sale."""
 
+import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -8,9 +9,10 @@ import grpc
 import grpc.aio
 import pytest
 
-from dynamo_protos.shop import catalog_pb2
+from dynamo_protos.shop import catalog_pb2, currency_pb2
 from dynamo_shop.domain.errors import FailedPrecondition
 from dynamo_shop.tools.demo import story
+from dynamo_shop.tools.demo.customer import Customer
 from dynamo_shop.tools.demo.story import DemoScript
 
 
@@ -68,3 +70,20 @@ async def test_demo_reports_why_it_gave_up(
     with pytest.raises(FailedPrecondition, match=message):
         await first_scene(StartingShop(step), messages)
     assert len(messages) == waits
+
+
+class SellingShop:
+    """Fake peers that list currencies, and answer a quote with its request."""
+
+    def __init__(self, *codes: str) -> None:
+        listed = currency_pb2.ListCurrenciesResponse(currency_codes=codes, shop_currency_code="USD")
+        self.ListCurrencies = lambda request, timeout: asyncio.sleep(0, listed)
+        self.CreateQuote = lambda request, timeout: asyncio.sleep(0, request)
+
+    def stub(self, name: str, kind: Any) -> SellingShop:
+        return self
+
+
+@pytest.mark.parametrize(("on_sale", "chosen"), [(["EUR", "USD"], "EUR"), (["USD"], "USD")])
+async def test_the_customer_pays_in_a_currency_on_sale(on_sale: list[str], chosen: str) -> None:
+    assert (await Customer(SellingShop(*on_sale)).quote()).currency_code == chosen
