@@ -52,7 +52,7 @@ class RingHistory(NamedTuple):
         """Parse the msgpack form. Raises TypeError or ValueError."""
         since, previous, endangered, bulk, change, absent, wiped, removed, *rest = value
         tables = tuple(map(int, endangered))
-        nodes = (tuple(NodeId(str(node)) for node in each) for each in (absent, wiped, removed))
+        nodes = _parse_nodes(absent), _parse_nodes(wiped), _parse_nodes(removed)
         history = RingHistory(int(since), int(previous), tables, int(bulk), int(change), *nodes)
         if not rest:
             return history
@@ -108,6 +108,10 @@ class RingHistory(NamedTuple):
             before.epoch if is_bulk else self.bulk_epoch,
             removed=leaving(ring, target),
         )
+
+
+def _parse_nodes(value: Any) -> tuple[NodeId, ...]:
+    return tuple(NodeId(str(node)) for node in value)
 
 
 def list_endangered(ring: Ring, target: Ring, tables: Iterable[TableConfig]) -> list[TableConfig]:
