@@ -182,16 +182,19 @@ class CursorProblem(Enum):
 
 
 class _Losses(NamedTuple):
-    """Numbers of nodes, since a cursor was last drained."""
+    """The nodes whose logs a page cannot read. A node's workers count as one."""
 
     gone: int
-    """Those that have lost a position."""
-    unread: int
-    """Those, and the ones that never had a position."""
+    """Those that have lost a position since the cursor was last whole."""
+    gone_nodes: tuple[NodeId, ...]
     departed: int
     """Those that have left the cluster since the previous page."""
+    lost: int
+    """The most that have lost a position since that page, and may have shared a write."""
+    unread: int
+    """The same, including those that had no position."""
     displaced: int
-    """The unread nodes, and one owner for each node that has joined."""
+    """All of those, and one owner for each node that has joined."""
 
 
 def advance_cursor(
@@ -219,17 +222,11 @@ def advance_cursor(
     lost = _select_lost(cursor, placed.keys() - positions.keys(), responses, ownership)
     if cursor.exposure and (lost or ownership.has_changed_after(cursor.epoch)):
         return CursorProblem.TOO_OLD
-    gone, gone_nodes = _count_gone(cursor, lost)
     unplaced = (silent | responses.keys()) - readable - ownership.joining
-    skipped = [*unplaced, *map(node_of, lost)]
-    unread = max(gone, workers.count_nodes(skipped))
-    if _needs_lost_logs(cursor, lost, responses, ownership):
-        departed = _count_departed(lost, silent | responses.keys())
-        joined = ownership.joined - ownership.joining
-        displaced = workers.count_nodes([*skipped, *gone_nodes, *joined])
-        losses = _Losses(gone, unread, departed, displaced)
-        if _may_be_all_replicas(losses, cursor.whole, ownership):
-            return CursorProblem.TOO_OLD
+    losses = _count_losses(cursor, lost, unplaced, silent | responses.keys(), ownership)
+    needs_lost_logs = _needs_lost_logs(cursor, lost, responses, ownership)
+    if needs_lost_logs and _may_be_all_replicas(losses, cursor.whole, ownership):
+        return CursorProblem.TOO_OLD
     if not ownership.covered(readable):
         return CursorProblem.TOO_OLD
     if lost and not ownership.covered(resumed.keys()):
@@ -240,7 +237,7 @@ def advance_cursor(
         positions |= _list_positions(responses)  # The others rejoin at the end of their logs.
     exposure = 0 if is_repaired and is_drained and not (silent or unplaced) else cursor.exposure
     is_skipping = lost or positions.keys() - placed.keys()
-    if is_skipping and _depends_on_repair(cursor, unread, readable, ownership):
+    if is_skipping and _depends_on_repair(cursor, losses, readable, ownership):
         exposure = 1 + crc32(msgpack.packb(_sort(positions)))
 
     after = Cursor(positions, ownership.epoch, ownership.epoch, exposure=exposure)
@@ -250,7 +247,7 @@ def advance_cursor(
     has_quorum = ownership.fewest(resumed.keys()) - cursor.gone >= ownership.quorum
     if is_drained and handover is not None and has_quorum and not kept:
         return after._replace(whole=max(cursor.whole, handover.first_epoch - 1))
-    return after._replace(whole=cursor.whole, gone=gone, gone_nodes=gone_nodes)
+    return after._replace(whole=cursor.whole, gone=losses.gone, gone_nodes=losses.gone_nodes)
 
 
 def _start_cursor(
@@ -286,10 +283,32 @@ def _select_lost(
     return dropped
 
 
-def _count_gone(cursor: Cursor, lost: set[Actor]) -> tuple[int, tuple[NodeId, ...]]:
-    """Return the cursor's `gone` and `gone_nodes` after these losses. A node's workers are one."""
-    new = {workers.node_of(node_of(actor)) for actor in lost}.difference(cursor.gone_nodes)
-    return cursor.gone + len(new), (*cursor.gone_nodes, *sorted(new))
+def _count_losses(
+    cursor: Cursor,
+    lost: set[Actor],
+    unplaced: set[NodeId],
+    members: set[NodeId],
+    ownership: TableOwnership,
+) -> _Losses:
+    lost_members = set(map(node_of, lost))
+    lost_nodes = set(map(workers.node_of, lost_members))
+    new = sorted(lost_nodes.difference(cursor.gone_nodes))
+    joined = ownership.joined - ownership.joining
+
+    def count_sharing(skipped: set[NodeId]) -> int:
+        """No write depends on both a member that one change removed and one that it added."""
+        is_one_change = cursor.whole >= ownership.previous_since
+        groups = (skipped - joined, skipped & members) if is_one_change else (skipped,)
+        return max(map(workers.count_nodes, groups))
+
+    return _Losses(
+        gone=cursor.gone + len(new),
+        gone_nodes=(*cursor.gone_nodes, *new),
+        departed=len(lost_nodes.difference(map(workers.node_of, members))),
+        lost=count_sharing(lost_members),
+        unread=count_sharing(lost_members | unplaced),
+        displaced=workers.count_nodes(lost_members | unplaced | joined),
+    )
 
 
 def _needs_lost_logs(
@@ -306,12 +325,6 @@ def _needs_lost_logs(
     return is_endangered or has_member_lost or cursor.gone > 0
 
 
-def _count_departed(lost: set[Actor], members: set[NodeId]) -> int:
-    """Return how many nodes of the lost actors have no member left."""
-    present = {workers.node_of(member) for member in members}
-    return len({workers.node_of(node_of(actor)) for actor in lost} - present)
-
-
 def _may_be_all_replicas(losses: _Losses, whole: int, ownership: TableOwnership) -> bool:
     """Return whether the nodes that are gone since the epoch `whole` may alone have had a write."""
     if losses.gone >= find_least_majority(ownership.resized, whole + 1, NUMBER_MAX):
@@ -320,16 +333,19 @@ def _may_be_all_replicas(losses: _Losses, whole: int, ownership: TableOwnership)
         return False
     if losses.departed > max(1, ownership.n - ownership.quorum) and whole <= ownership.bulk_epoch:
         return True
+    if losses.gone >= ownership.n:
+        return True
     if not ownership.uses_repair:
-        return losses.gone >= ownership.holders
-    return losses.unread >= ownership.holders and max(losses.gone, losses.displaced) >= ownership.n
+        return losses.lost >= ownership.holders
+    return losses.unread >= ownership.holders and losses.displaced >= ownership.n
 
 
 def _depends_on_repair(
-    cursor: Cursor, unread: int, readable: AbstractSet[NodeId], ownership: TableOwnership
+    cursor: Cursor, losses: _Losses, readable: AbstractSet[NodeId], ownership: TableOwnership
 ) -> bool:
-    """Return whether the `unread` nodes may be all that have an acknowledged write."""
+    """Return whether the skipped nodes may be all that have an acknowledged write."""
     holders = ownership.holders
+    unread = max(losses.unread, losses.gone if cursor.gone else 0)
     if not ownership.uses_repair or unread < holders:
         return False
     if not has_same_owners(cursor.whole, ownership.since, ownership.resized):

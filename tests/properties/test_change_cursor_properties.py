@@ -292,6 +292,35 @@ def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
     assert after[1:4] == (5, 5, 0)
 
 
+STRONG = OWNING._replace(needed=2)
+
+
+def answer(*numbers: int, lost: int = 0) -> dict[str, MemberChanges]:
+    return {f"n{n}": MemberChanges(Actor(f"n{n}/a"), 9, 0, n != lost) for n in numbers}
+
+
+@pytest.mark.parametrize("owning", [OWNING, STRONG])
+def test_a_running_stream_survives_the_replacement_of_two_dead_nodes(owning) -> None:
+    """The second is silent meanwhile, so the cursor is never whole."""
+    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 8)}, 2, 1)
+    first = owning._replace(epoch=3, since=3, previous_since=0, removed=("n5",), joined={"n7"})
+    responses = answer(1, 2, 3, 4, 7)
+    cursor = advance_cursor(cursor, responses, [*responses, "n6"], first)
+    cursor = cursor._replace(numbers={**cursor.numbers, "n8/a": 7}, epoch=4)
+    second = owning._replace(epoch=5, since=5, previous_since=3, joined={"n7", "n8"})
+    responses = answer(1, 2, 3, 4, 7, 8)
+    assert advance_cursor(cursor, responses, responses, second).whole == 5
+
+
+@pytest.mark.parametrize("owning", [OWNING, STRONG])
+def test_a_node_and_its_replacement_never_hold_the_same_write(owning) -> None:
+    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 6)}, 3, 1)
+    owning = owning._replace(epoch=3, since=3, previous_since=0, removed=("n4",), joined={"n5"})
+    responses = answer(1, 2, 3, 5, lost=5)
+    after = advance_cursor(cursor, responses, responses, owning)
+    assert (after.whole, after.exposure) == (3, 0)
+
+
 def test_a_page_that_drains_every_member_during_a_copy_forgets_earlier_losses() -> None:
     cursor = Cursor({Actor(f"{name}/a"): 7 for name in NODES}, epoch=3, whole=1, gone=1)
     owning = OWNING._replace(epoch=7)

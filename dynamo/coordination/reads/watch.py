@@ -289,7 +289,9 @@ class WatchCoordinator(Exchanges):
             return WatchResponse(WATCH_RESPONSE, request.id, (), encode_cursor(grown), 1)
         changes = {node: MemberChanges(*answer[3:7]) for node, answer in page.answers.items()}
         owning, handover = self._discount_eviction(self._find_ownership(request.table), page), None
-        owning = owning._replace(joined=self._select_joined(page, max(1, page.cursor.whole)))
+        whole = page.cursor.whole  # A change that was handed over in that epoch does not count.
+        first_epoch = whole + 1 if whole == owning.previous_since else whole
+        owning = owning._replace(joined=self._select_joined(page, max(1, first_epoch)))
         if self._bulk_target is not None:
             target = self._find_ownership(request.table, self._bulk_target)
             handover = Handover(target, page.began_in_handover, self._copy_epoch)
