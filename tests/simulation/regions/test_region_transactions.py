@@ -24,6 +24,7 @@ from dynamo.transactions.storage import layout
 from dynamo.transactions.storage.envelope import decode_envelope
 from dynamo.transactions.storage.port import Segment
 from dynamo.transactions.storage.retrying import RetryingStore
+from dynamo.transactions.upkeep.lifecycle import TableLifecycle
 from dynamo.transactions.upkeep.sweep import sweep_items
 from dynamo_client import Action, Database, Index, InvalidRequest
 from dynamo_client.transactions import cluster_store
@@ -46,6 +47,10 @@ async def put_together(db: Database, *items: tuple[str, str, object]) -> None:
     tables = db.transactions
     actions = [Action(tables.table(name), key, lambda _, v=value: v) for name, key, value in items]
     await tables.write(actions, token=repr(items))
+
+
+async def erase_former_logs(tables, name: str) -> None:
+    await TableLifecycle(tables._engines.renew_local().engine).erase_former_logs(name)
 
 
 async def read_changes(db: Database, name: str) -> list[object]:
@@ -271,7 +276,7 @@ def test_a_log_from_before_the_regions_leaves_the_shared_tables_under_load(seed:
 
         await tables.drop_table("cards")
         assert len(await read_changes(eu, "cards")) == len(written)
-        await tables._lifecycle.erase_former_logs("cards")
+        await erase_former_logs(tables, "cards")
         assert not [name for name in list_regions(simulation) if "cards" in name]
 
     RegionSimulation(seed, SHAPE).run(scenario)
@@ -383,7 +388,7 @@ def test_a_dropped_table_s_log_tables_go_when_its_log_expires() -> None:
         await tables.table("cards").put("k", 1)
         await tables.drop_table("cards")
         assert await read_changes(eu, "cards") == [1]
-        await tables._lifecycle.erase_former_logs("cards")
+        await erase_former_logs(tables, "cards")
         assert list_regions(simulation).keys() == {"cart", *SHARED}
         assert await tables.list_tables() == await tables.list_logs() == []
 
