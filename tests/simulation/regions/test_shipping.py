@@ -4,7 +4,13 @@ import asyncio
 import os
 
 import pytest
-from simulator.simulated_shipping import CART, DOCUMENT, WITH_FALLBACKS, ShippingSimulation
+from simulator.simulated_shipping import (
+    CART,
+    DOCUMENT,
+    TWO_REGIONS,
+    WITH_FALLBACKS,
+    ShippingSimulation,
+)
 
 from dynamo.crdt.entries import Entry, Kind, encode_change
 from dynamo.limits import SHIPMENT_LINGER_MS, TICK_MS
@@ -233,4 +239,6 @@ def test_shipping_keeps_pace_with_writers_that_never_pause() -> None:
         assert simulation.clock.wall_ms() - began_ms < 5000, "the load is under 4,000 a second"
         await simulation.wait_for_watermark()
 
-    ShippingSimulation().run(scenario)
+    # The simulator's usual memtable would itself limit the load to about that rate.
+    options = TWO_REGIONS.options._replace(memory_bytes_max=2 << 20)
+    ShippingSimulation(shape=TWO_REGIONS._replace(options=options)).run(scenario)
