@@ -18,7 +18,7 @@ from dynamo.coordination.writes.record_cache import RecordCache
 from dynamo.errors import Code, Failure
 from dynamo.messages.kv import CLUSTER_RESPONSE, ClusterResponse
 from dynamo.metrics import Metrics
-from dynamo.model.cursors import OldMajorities
+from dynamo.model.cursor_progress import OldMajorities
 from dynamo.model.keys import item_key, parse_item_key, partition_of_key, table_of_key
 from dynamo.model.placements import restrict
 from dynamo.model.rewinds import NO_REWINDS, Rewinds

@@ -2,7 +2,7 @@
 
 Watch ──────────▶ WatchResponse     client to coordinator
 ChangesRequest ─▶ ChangesResponse   coordinator to every member
-RepairQuery ────▶ RepairAnswer      the same, while a cursor is exposed (dynamo.model.cursors)
+RepairQuery ────▶ RepairAnswer      the same, while a cursor is exposed (model.cursor_progress)
 """
 
 from typing import Any, NamedTuple

@@ -24,7 +24,8 @@ import msgpack
 from dynamo.errors import InvalidRequest
 from dynamo.limits import ConfigError, Limits
 from dynamo.model.causal_history import with_interval
-from dynamo.model.cursors import NUMBER_MAX, OldMajorities
+from dynamo.model.cursor_progress import OldMajorities
+from dynamo.model.cursors import NUMBER_MAX
 from dynamo.model.effective_tables import (
     find_placement,
     get_settings,

@@ -1,4 +1,4 @@
-"""What the earlier rings mean for stream cursors (dynamo.model.cursors) and for copied data.
+"""What the earlier rings mean for stream cursors (model.cursor_progress) and for copied data.
 
 From protocol 17 on, each epoch carries its history. Before that, a process derives it from the
 epochs that it adopts, and assumes the worst about the time before its start and any skipped epoch.

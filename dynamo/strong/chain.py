@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from dynamo.messages.strong import COUNTER_LIMIT
 from dynamo.messages.versions import LinkFields, ReplicaVersionsResponse
-from dynamo.model.cursors import OldMajorities, find_least_majority
+from dynamo.model.cursor_progress import OldMajorities, find_least_majority
 from dynamo.model.types import NodeId
 from dynamo.model.workers import count_nodes
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor, Ballot

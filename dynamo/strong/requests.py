@@ -32,7 +32,7 @@ from dynamo.messages.strong import (
 from dynamo.messages.ttl import KEEP_MS, validate_touch_ttl, validate_ttl
 from dynamo.messages.versions import StrongVersions
 from dynamo.metrics import Histogram, Metrics
-from dynamo.model.cursors import OldMajorities
+from dynamo.model.cursor_progress import OldMajorities
 from dynamo.model.load import READ, WRITE, Wait
 from dynamo.model.rewinds import Rewinds
 from dynamo.model.types import Instant, ItemKey, NodeId, PartitionId, TableId

@@ -21,14 +21,8 @@ from dynamo.messages.versions import (
     StrongVersions,
     VersionsResponse,
 )
-from dynamo.model.cursors import (
-    NUMBER_MAX,
-    Cursor,
-    decode_cursor,
-    find_position,
-    has_same_owners,
-    node_of,
-)
+from dynamo.model.cursor_progress import has_same_owners
+from dynamo.model.cursors import NUMBER_MAX, Cursor, decode_cursor, find_position, node_of
 from dynamo.model.keys import table_of_key
 from dynamo.model.types import ItemKey, NodeId
 from dynamo.strong.acceptor import Ballot

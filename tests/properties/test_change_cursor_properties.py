@@ -14,14 +14,16 @@ from hypothesis import strategies as st
 from plugins.example_counts import scale_examples
 
 from dynamo.errors import InvalidRequest
-from dynamo.model.cursors import (
-    EMPTY_CURSOR,
-    Cursor,
+from dynamo.model.cursor_progress import (
     CursorProblem,
     Handover,
     MemberChanges,
     TableOwnership,
     advance_cursor,
+)
+from dynamo.model.cursors import (
+    EMPTY_CURSOR,
+    Cursor,
     decode_cursor,
     encode_cursor,
     find_position,

@@ -41,7 +41,7 @@ def describe_outage_risk(topology: Topology, target: Ring, down: Collection[str]
 
     While a member is down or data is copied, a cursor cannot be drained. It then counts the members
     that several changes have removed, even joining ones, and is too old once they are N
-    (dynamo.model.cursors).
+    (model.cursor_progress).
     """
     may_be_undrained = bool(down) or topology.is_changing_ring
     has_changed = topology.history is not None and topology.history.since > 0

@@ -48,20 +48,22 @@ from dynamo.messages.stream import (
 )
 from dynamo.messages.strong import BallotFields
 from dynamo.model import workers
+from dynamo.model.cursor_progress import (
+    CursorProblem,
+    Handover,
+    MemberChanges,
+    TableOwnership,
+    advance_cursor,
+    find_least_majority,
+)
 from dynamo.model.cursors import (
     NUMBER_MAX,
     UNPLACED,
     Cursor,
-    CursorProblem,
-    Handover,
-    MemberChanges,
     Standbys,
-    TableOwnership,
     add_former_logs,
-    advance_cursor,
     decode_cursor,
     encode_cursor,
-    find_least_majority,
     find_position,
     node_of,
     retire_positions,

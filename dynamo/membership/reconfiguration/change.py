@@ -55,7 +55,7 @@ LEAVER_TIMEOUT_MS = 30_000.0
 """How long to wait for a disconnected leaving member that has hints. Raising it lets a dead node
 block the change longer; lowering it lets a mere restart cost writes one copy."""
 HANDOVER_MS = 2000.0
-"""How long change streams have to drain the old owners of a bulk change (dynamo.model.cursors).
+"""How long change streams have to drain the old owners of a bulk change (model.cursor_progress).
 Raising it ends the change later; lowering it makes more cursors too old."""
 CONSUMER_PAUSE_MS = 30_000.0
 """The same if the change could end a stream that has polled within this time. Raising it ends such

@@ -11,13 +11,13 @@ from dynamo.membership.topology import Topology
 from dynamo.messages.kv import REPLICA_PAGE
 from dynamo.messages.query import QUERY_KEYS, QUERY_RESPONSE, QueryKeys
 from dynamo.messages.strong import STRONG_GET, STRONG_PUT, STRONG_RESPONSE, StrongGet, StrongPut
-from dynamo.model.cursors import (
-    Cursor,
+from dynamo.model.cursor_progress import (
     CursorProblem,
     MemberChanges,
     TableOwnership,
     advance_cursor,
 )
+from dynamo.model.cursors import Cursor
 from dynamo.model.keys import is_register_key, item_of_register, table_bounds, table_of_key
 from dynamo.model.system_tables import CATALOG, LOG, SHARED, TOKENS
 from dynamo.model.types import ItemKey

@@ -12,15 +12,13 @@ from dynamo.coordination.writes.non_owner import assign_non_owner_slots
 from dynamo.membership.reconfiguration import epochs
 from dynamo.messages.kv import FAILED
 from dynamo.messages.membership import FINALIZE_UPGRADE
-from dynamo.model.cursors import (
-    Cursor,
+from dynamo.model.cursor_progress import (
     CursorProblem,
     MemberChanges,
     TableOwnership,
     advance_cursor,
-    decode_cursor,
-    encode_cursor,
 )
+from dynamo.model.cursors import Cursor, decode_cursor, encode_cursor
 from dynamo.model.workers import name_worker, node_of
 from dynamo.protocol import PROTOCOL_MAX
 from dynamo.security.peers import Peers

@@ -231,7 +231,7 @@ class RewindScenario:
                 assert witness.w <= count or way == SHORTENED_LEAVE, witness.name
                 await witness.check_rewound()
             elif count >= witness.n and witness.rule == "lww":
-                # The loss of N members' logs ends a cursor by itself (`dynamo.model.cursors`).
+                # The loss of N members' logs ends a cursor by itself (`model.cursor_progress`).
                 await witness.check_items()
             else:
                 await witness.check_spared()
