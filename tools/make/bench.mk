@@ -28,7 +28,7 @@ peers: $(MEASURED) peers-extra
 	$(BENCH) peers --only dynamo-kv,strong,redis,etcd$(if $(CASSANDRA_HOME),$(COMMA)cassandra) \
 	    --page docs/internals/other-stores.md $(if $(CASSANDRA_HOME),--cassandra-home $(CASSANDRA_HOME))
 
-peers-extra: $(INSTALLED)
+peers-extra: libev
 	$(PIP_INSTALL) -c requirements.lock -e '.[dev,peers]'
 
 # Open-loop shoppers with a node killed, then at rising rates; about eight minutes.

@@ -36,7 +36,7 @@ STAGES := short-virtual short-real virtual real processes operations long-virtua
 
 .PHONY: test test-ci test-all test-rest static test-system test-operations test-long test-fast $(STAGES) \
     upgrade new-seeds drills test-external test-upgrade test-lowest compiled-client \
-    check-wheels check tidy types compiler source-builds test-compiled
+    check-wheels check tidy types compiler libev source-builds test-compiled
 
 test:
 	+@$(IN_TURN) tidy short-virtual short-real
@@ -62,7 +62,7 @@ test-system: compiler
 test-operations:
 	@$(MAKE) --no-print-directory -j 1 operations upgrade
 
-test-long:
+test-long: libev
 	@$(MAKE) --no-print-directory -j 1 long-virtual long-real exclusive
 
 test-fast: tidy
@@ -129,6 +129,11 @@ HAS_COMPILERS = { $(HAS_COMPILER) && command -v c++ >/dev/null; }
 compiler: $(INSTALLED)
 	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && ! $(HAS_COMPILERS) && command -v apt-get >/dev/null; then \
 	    apt-get update -q && apt-get install -qy --no-install-recommends gcc g++ libc6-dev; fi
+
+# cassandra-driver, of the extra `peers`, does not build without it.
+libev: compiler
+	@if [ -n "$$CI" ] && [ "$$(id -u)" = 0 ] && [ ! -e /usr/include/ev.h ] && command -v apt-get >/dev/null; then \
+	    apt-get update -q && apt-get install -qy --no-install-recommends libev-dev; fi
 
 # The libraries that have no wheel. Without a compiler their tests are skipped, except in CI.
 source-builds: compiler
