@@ -35,15 +35,19 @@ def is_linearizable[RequestT, ResultT, State: Hashable](
     initial: State,
     step: Callable[[State, Call[RequestT, ResultT]], State | None],
     states_max: int = STATES_MAX,
+    *,
+    is_read: Callable[[RequestT], bool] = lambda _: False,
 ) -> bool:
     """Return whether some order of the calls explains every result. Raises Undecided.
 
     `step(state, call)` returns the next state, or None if the result is impossible. It treats a
-    call without a result as applied.
+    call without a result as applied. `is_read` marks requests that change no state. Placing one as
+    soon as it fits rules out no order, and avoids trying every subset of the concurrent reads.
     """
     order = sorted(calls, key=lambda call: call.began)
     by_end = sorted(range(len(order)), key=lambda i: order[i].ended)
     completed = sum(1 << i for i, call in enumerate(order) if call.ended < inf)
+    reads = {i for i, call in enumerate(order) if call.ended < inf and is_read(call.request)}
     stack: list[tuple[int, State]] = [(0, initial)]
     seen = {(0, initial)}
     while stack:
@@ -55,7 +59,8 @@ def is_linearizable[RequestT, ResultT, State: Hashable](
         candidates = [
             i for i, call in enumerate(order) if call.began <= latest and not done >> i & 1
         ]
-        for i in sorted(candidates, key=lambda i: order[i].ended, reverse=True):
+        fitting = [i for i in candidates if i in reads and step(state, order[i]) is not None]
+        for i in fitting[:1] or sorted(candidates, key=lambda i: order[i].ended, reverse=True):
             after = step(state, order[i])
             if after is None or (after == state and order[i].ended == inf):
                 continue

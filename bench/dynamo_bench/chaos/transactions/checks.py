@@ -233,9 +233,14 @@ class _Checker:
             placed.add(id(call))
             return _State(tuple(values), records, state.is_logging or request.starts_log)
 
-        if not is_linearizable(calls, _State((None,) * len(items)), advance, STATES_MAX):
+        initial = _State((None,) * len(items))
+        if not is_linearizable(calls, initial, advance, STATES_MAX, is_read=_is_read):
             unplaced = [call for call in calls if id(call) not in placed]
             yield f"no order explains {_describe(min(unplaced or calls, key=lambda c: c.ended))}"
+
+
+def _is_read(request: _Request) -> bool:
+    return not request.starts_log and all(step.effect == "keep" for step in request.steps)
 
 
 def _build_call(attempt: Attempt, steps: tuple[Step, ...]) -> _Call:

@@ -126,6 +126,20 @@ def test_search_limit_raises_undecided() -> None:
         )
 
 
+def is_get(request: RegisterRequest) -> bool:
+    return request.is_read
+
+
+def test_concurrent_reads_do_not_exhaust_the_search() -> None:
+    calls = [put(0, 1, b"a", 1), *[get(2, 4, b"a", 1)] * 24, put(2, 3, b"b", 2)]
+    with pytest.raises(Undecided):
+        is_linearizable([*calls, get(5, 6, b"a", 1)], INITIAL_STATE, step, 100)
+    assert is_linearizable(calls, INITIAL_STATE, step, 100, is_read=is_get)
+    assert not is_linearizable(
+        [*calls, get(5, 6, b"a", 1)], INITIAL_STATE, step, 100, is_read=is_get
+    )
+
+
 def any_order_explains(calls: list[RegisterCall]) -> bool:
     """Check linearizability by trying every order."""
     answered = [call for call in calls if call.ended < inf]
@@ -174,5 +188,6 @@ def test_checker_agrees_with_brute_force() -> None:
         calls = draw_calls(rng)
         expected = any_order_explains(calls)
         assert is_linearizable(calls, INITIAL_STATE, step) == expected, calls
+        assert is_linearizable(calls, INITIAL_STATE, step, is_read=is_get) == expected, calls
         verdicts[expected] += 1
     assert min(verdicts) > 20
