@@ -210,20 +210,26 @@ def test_a_running_stream_outlives_every_member_and_a_paused_one_is_told():
     assert paused.poll("n4") == Code.CURSOR_TOO_OLD
 
 
-@pytest.mark.parametrize(("steps", "ended"), [([4, 3], []), ([3], ["cart", "ledger"])])
-def test_a_saved_cursor_ends_only_if_the_plan_says_so(steps, ended):
+def shrink_past_saved_cursors(*sizes: int) -> tuple[list[str], list[str]]:
+    """Return the tables whose cursors have ended, and those that the plans have named."""
     cluster, announced = build(5), set()
     tables = [cluster.config.table(name) for name in ("cart", "ledger")]
     streams = {table.name: Stream(cluster, table.id) for table in tables}
-    for size in steps:
+    for size in sizes:
         commit(cluster, range(1, size + 1), range(size + 1, 6))
         announced.update(name_endangered(*cluster.cores["n1"].topology.rings.both, tables))
         finish(cluster)
-    assert (
-        [name for name, stream in streams.items() if stream.poll("n1")]
-        == sorted(announced)
-        == ended
-    )
+    return [name for name, stream in streams.items() if stream.poll("n1")], sorted(announced)
+
+
+@pytest.mark.parametrize(("size", "ended"), [(4, []), (3, ["cart", "ledger"])])
+def test_one_change_ends_a_saved_cursor_only_if_the_plan_says_so(size, ended):
+    assert shrink_past_saved_cursors(size) == (ended, ended)
+
+
+def test_two_removals_end_only_a_strong_tables_saved_cursor():
+    """The two nodes may be the majority of a version, which the third owner never reports."""
+    assert shrink_past_saved_cursors(4, 3) == (["ledger"], [])
 
 
 def test_a_shrinking_cluster_waits_for_a_slow_consumer_only_if_there_is_one():
