@@ -37,6 +37,8 @@ SILENCE_S = 30.0
 JOIN_PATIENCE_S = 30.0
 """How long a wait continues for nodes that ask to join, while no change adds them."""
 SHRINK_TIMEOUT_MS = 60_000
+FORCE_ATTEMPTS = 5
+"""Nodes that have just started decide epochs to regain their votes, which outdates a preview."""
 COMPLETE = "the change is complete"
 REBALANCING_ACTIONS = {"join", "leave", "replace", "weight", "hosts", "members"}
 
@@ -197,14 +199,16 @@ async def _submit(
     return response
 
 
-async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
+async def force(
+    db: Database, named: Sequence[str], yes: bool, attempts: int = FORCE_ATTEMPTS
+) -> CommandResult:
     """List what forcing may lose or, with `yes`, force. Serving nodes cannot be declared lost.
 
     One that has rebuilt a lost disk serves, but counts as lost until it has a vote again. A node's
     name stands for those of its workers that do not serve. A reverted one counts as lost while it
     serves only plain tables.
     """
-    nodes, lost = await _fetch_nodes(db), [*dict.fromkeys(lost)]
+    nodes = await _fetch_nodes(db)
     change = _current_change(nodes)
     running = {
         name
@@ -213,7 +217,7 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
         and not (node.get("waits_for_vote") or node.get("partitions_missing"))
     }
     stopped = group_by_node(name for name in nodes if name not in running)
-    lost = [*dict.fromkeys(each for name in lost for each in stopped.get(NodeId(name), [name]))]
+    lost = [*dict.fromkeys(each for name in named for each in stopped.get(NodeId(name), [name]))]
     serving = [node for node in lost if node in running]
     if serving:
         refused = f"still serving: {', '.join(serving)}; name only members that are lost"
@@ -255,6 +259,11 @@ async def force(db: Database, lost: Sequence[str], yes: bool) -> CommandResult:
     print_text((), lines)
     # Under another epoch, the command could do what these lines do not say.
     result = await commit(db, *encode_command(preview.command), preview.epoch, False)
+    is_outdated = result.json["verdict"] == "refused" and result.json["epoch"] != preview.epoch
+    if is_outdated and attempts > 1:
+        print_text((), ["the ring has changed meanwhile; planning again"])
+        await asyncio.sleep(POLL_S)
+        return await force(db, named, yes, attempts - 1)
     return result._replace(json={**result.json, **report})
 
 

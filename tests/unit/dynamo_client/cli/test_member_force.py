@@ -70,6 +70,32 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
     assert {*result.json["losses"]} <= {*printed}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("overtaken", "refusal_epoch", "planned", "status"),
+    [(2, None, [1, 2, 3], DONE), (0, 1, [1], NOT_APPLIED), (9, None, [1, 2, 3, 4, 5], NOT_APPLIED)],
+)
+async def test_force_plans_again_after_another_epoch(
+    overtaken, refusal_epoch, planned, status, capsys, monkeypatch
+):
+    async def fetch_topology(db):
+        first = MembershipCluster(4).first
+        return first._replace(ring=first.ring.at(1 + len(seen)))
+
+    async def change_members(*fields, epoch, timeout_ms):
+        seen.append(epoch)
+        if refusal_epoch or len(seen) <= overtaken:
+            return SimpleNamespace(verdict="refused", epoch=refusal_epoch or epoch + 1, text="no")
+        return SimpleNamespace(verdict="won", epoch=1001, text="forced")
+
+    monkeypatch.setattr("dynamo_client.cli.force_preview.fetch_topology", fetch_topology)
+    monkeypatch.setattr("dynamo_client.cli.member_change.POLL_S", 0)
+    db, seen = FakeDatabase(capsys), []
+    db.change_members = change_members
+    assert (await force(db, ["n4"], True)).status == status
+    assert seen == planned
+
+
 @pytest.mark.parametrize("action", ["leave", "replace"])
 @pytest.mark.parametrize("node", ["n1", "n4"])
 async def test_removing_an_unreachable_member_warns_beforehand(action, node, capsys):
