@@ -19,6 +19,8 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).parents[2]
 SOURCES = ("dynamo", "node", "client", "bench", "services", "protos")
 TIMEOUT_S = 300
+INSTALL_TIMEOUT_S = 1800
+"""cassandra-driver has no wheel for this Python, and compiles for up to ten minutes."""
 PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 
 
@@ -108,7 +110,7 @@ class Installation:
 
 def _install(target: Path, *arguments: str | Path) -> None:
     options = ("install", "--no-compile", "--no-warn-conflicts", "--target", target)
-    subprocess.run([*PIP, *options, *arguments], check=True, timeout=TIMEOUT_S)
+    subprocess.run([*PIP, *options, *arguments], check=True, timeout=INSTALL_TIMEOUT_S)
 
 
 def _link(target: Path, packages: Iterable[metadata.Distribution]) -> None:
