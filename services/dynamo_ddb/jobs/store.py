@@ -24,6 +24,7 @@ import msgspec
 
 from dynamo.transactions.dynamodb.jobs import OPEN, SPEC, TABLE
 from dynamo_client import (
+    DELETE,
     ConditionFailed,
     TableExists,
     Transaction,
@@ -277,7 +278,7 @@ class JobStore:
         return None
 
     async def write_retention(self, suffix: str, retention: ArchiveRetention | None) -> None:
-        value = msgspec.to_builtins(retention)
+        value = DELETE if retention is None else msgspec.to_builtins(retention)
         await self._table.update(_RETENTION, lambda _: value, sort_key=suffix)
 
     async def _read_suffixes(self) -> dict[str, str]:

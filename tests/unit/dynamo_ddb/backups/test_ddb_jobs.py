@@ -121,3 +121,11 @@ async def test_a_writer_without_its_lease_writes_nothing(db: Database) -> None:
     await fill_table(db, info, read("new"), lambda: True)
     await discard_table(db, "filled", "the id of an earlier table")
     assert [each.value async for each in db.transactions.table("filled").scan()] == ["new"]
+
+
+async def test_the_retention_of_an_expired_archive_is_removed(db: Database) -> None:
+    jobs = JobStore(db.transactions, Residency(db))
+    await jobs.finish(await jobs.add(Job("export", draw_id(), "t", "", {})))
+    for retention in store.ArchiveRetention(2), None, None:
+        await jobs.write_retention("-eu", retention)
+        assert await jobs.read_retention("-eu") == retention
