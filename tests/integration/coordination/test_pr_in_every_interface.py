@@ -152,3 +152,19 @@ async def test_grpc_and_the_command():
         ):
             report = await run(*arguments)
             assert (report["outcome"], report["partial"]) == (outcome, True)
+
+
+async def test_the_fields_that_grpc_returns_create_a_copy():
+    async with LocalCluster(3) as cluster, connect(cluster.seeds) as db:
+        await db.create_table("strict", sloppy=False)
+        await db.create_table("strong", conflict_rule="strong")
+        server = await start_grpc(cluster.node("n1"), "127.0.0.1", 0)
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            tables = tables_pb2_grpc.TablesStub(channel)
+            await tables.Create(tables_pb2.TableOrder(name="sloppy"), timeout=10)
+            for name in "sloppy", "strict", "strong":
+                fields = (await tables.Describe(tables_pb2.DescribeTableRequest(name=name))).fields
+                assert fields.HasField("pr") == (name == "sloppy")
+                order = tables_pb2.TableOrder(name=f"{name}-copy", fields=fields)
+                assert (await tables.Create(order, timeout=10)).fields == fields
+        await server.stop(0)

@@ -2,6 +2,7 @@
 
 from dynamo.config import TableConfig
 from dynamo.errors import Code, Failure
+from dynamo.model.effective_tables import get_effective_settings
 from dynamo.model.ignored_settings import describe_ignored
 from dynamo.util.addresses import format_address
 from dynamo_node.api.errors import to_error
@@ -106,7 +107,8 @@ def _render_change(table: TableConfig, settings: dict[str, object]) -> tables_pb
 
 def _render_table(table: TableConfig) -> tables_pb2.Table:
     names = {*tables_pb2.TableFields.DESCRIPTOR.fields_by_name} - {"regions", "quorum"}
-    fields = tables_pb2.TableFields(**{name: getattr(table, name) for name in names})
+    settings = get_effective_settings(table)
+    fields = tables_pb2.TableFields(**{name: settings[name] for name in names})
     for region, replicas in table.regions:
         fields.regions.add(region=region, replicas=replicas)
     if table.regions:
