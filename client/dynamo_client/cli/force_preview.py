@@ -8,7 +8,7 @@ from dynamo.membership.reconfiguration.forcing import plan_force
 from dynamo.membership.reconfiguration.losses import describe_losses
 from dynamo.membership.reconfiguration.plan import describe_difference
 from dynamo.membership.reconfiguration.rewinding import Rewinder, describe_effects, list_effects
-from dynamo.membership.topology import Topology
+from dynamo.membership.topology import FORCED_STEP, Topology
 from dynamo.messages.admin.commands import ForceChange
 from dynamo.model.types import NodeId
 from dynamo_client.backups.restoring.restore_control import fetch_topology
@@ -29,6 +29,11 @@ class ForcePreview(NamedTuple):
     """The effects as text, and warnings."""
     endangered_streams: list[str]
     """The tables whose change streams may end, apart from those that have `effects`."""
+
+    def repeats(self, earlier: ForcePreview) -> bool:
+        """Return whether it would do the same, and nobody has forced an epoch since."""
+        is_forced = self.epoch >= earlier.epoch + FORCED_STEP
+        return not is_forced and self._replace(epoch=earlier.epoch) == earlier
 
 
 async def preview_force(

@@ -5,7 +5,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import ValidationError, convert
 from msgspec.structs import replace
@@ -28,6 +28,9 @@ from dynamo_client.cli.result import CommandResult
 from dynamo_client.cli.runner import choose_change_timeout_ms
 from dynamo_client.cli.table_move import wait_until_settled
 from dynamo_client.database import Database
+
+if TYPE_CHECKING:
+    from dynamo_client.cli.force_preview import ForcePreview
 
 POLL_S = 0.25
 REPORT_INTERVAL_S = 5.0
@@ -199,8 +202,13 @@ async def _submit(
     return response
 
 
+class _Refusal(NamedTuple):
+    preview: ForcePreview
+    result: CommandResult
+
+
 async def force(
-    db: Database, named: Sequence[str], yes: bool, attempts: int = FORCE_ATTEMPTS
+    db: Database, named: Sequence[str], yes: bool, refusals: Sequence[_Refusal] = ()
 ) -> CommandResult:
     """List what forcing may lose or, with `yes`, force. Serving nodes cannot be declared lost.
 
@@ -256,15 +264,18 @@ async def force(
         return CommandResult(
             NOT_APPLIED, {"change": change, **report}, lines, ("add --yes to confirm",)
         )
-    print_text((), lines)
+    if not refusals:
+        print_text((), lines)
+    elif change is not None or not preview.repeats(refusals[0].preview):
+        return refusals[-1].result
     # Under another epoch, the command could do what these lines do not say.
     result = await commit(db, *encode_command(preview.command), preview.epoch, False)
+    result = result._replace(json={**result.json, **report})
     is_outdated = result.json["verdict"] == "refused" and result.json["epoch"] != preview.epoch
-    if is_outdated and attempts > 1:
-        print_text((), ["the ring has changed meanwhile; planning again"])
+    if is_outdated and change is None and len(refusals) + 1 < FORCE_ATTEMPTS:
         await asyncio.sleep(POLL_S)
-        return await force(db, named, yes, attempts - 1)
-    return result._replace(json={**result.json, **report})
+        return await force(db, named, yes, [*refusals, _Refusal(preview, result)])
+    return result
 
 
 async def _fetch_quarantined(

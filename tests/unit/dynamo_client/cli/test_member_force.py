@@ -72,28 +72,33 @@ async def test_force_warns_of_quarantined_stores_before_it_takes_effect(yes, cap
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("overtaken", "refusal_epoch", "planned", "status"),
-    [(2, None, [1, 2, 3], DONE), (0, 1, [1], NOT_APPLIED), (9, None, [1, 2, 3, 4, 5], NOT_APPLIED)],
+    ("epochs", "sizes", "attempts", "status"),
+    [
+        pytest.param([1, 2, 3, 3], [4] * 4, 3, DONE, id="two epochs come first"),
+        pytest.param(range(1, 9), [4] * 8, 5, NOT_APPLIED, id="they keep coming"),
+        pytest.param([1, 1001, 1001], [4] * 3, 1, NOT_APPLIED, id="another operator forces"),
+        pytest.param([1, 2, 2], [4, 5, 5], 1, NOT_APPLIED, id="the losses change"),
+    ],
 )
-async def test_force_plans_again_after_another_epoch(
-    overtaken, refusal_epoch, planned, status, capsys, monkeypatch
+async def test_force_is_repeated_after_another_epoch_only_with_the_same_effect(
+    epochs, sizes, attempts, status, capsys, monkeypatch
 ):
     async def fetch_topology(db):
-        first = MembershipCluster(4).first
-        return first._replace(ring=first.ring.at(1 + len(seen)))
+        first = MembershipCluster(sizes[len(planned)]).first
+        return first._replace(ring=first.ring.at(epochs[len(planned)]))
 
     async def change_members(*fields, epoch, timeout_ms):
-        seen.append(epoch)
-        if refusal_epoch or len(seen) <= overtaken:
-            return SimpleNamespace(verdict="refused", epoch=refusal_epoch or epoch + 1, text="no")
-        return SimpleNamespace(verdict="won", epoch=1001, text="forced")
+        planned.append(epoch)
+        current = epochs[len(planned)]
+        verdict = "won" if epoch == current else "refused"
+        return SimpleNamespace(verdict=verdict, epoch=current, text="")
 
     monkeypatch.setattr("dynamo_client.cli.force_preview.fetch_topology", fetch_topology)
     monkeypatch.setattr("dynamo_client.cli.member_change.POLL_S", 0)
-    db, seen = FakeDatabase(capsys), []
+    db, planned = FakeDatabase(capsys), []
     db.change_members = change_members
-    assert (await force(db, ["n4"], True)).status == status
-    assert seen == planned
+    assert (await force(db, ["n2", "n3", "n4"], True)).status == status
+    assert planned == [*epochs[:attempts]]
 
 
 @pytest.mark.parametrize("action", ["leave", "replace"])
