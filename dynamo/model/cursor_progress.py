@@ -12,17 +12,15 @@ position or change of owners makes the cursor too old.
 The logs of former members are not needed if the owners have stayed the same, as after a cancel, or
 if the only change since has not *endangered* the table (`dynamo.ring.history`).
 
-A new owner does not report the data transferred to it. After any other ownership change the cursor
-is therefore too old once N members cannot resume: they may be all the replicas of a write. Members
-that came and went since the cursor count too. If W cannot resume, so do those that have joined:
-they may have displaced the owners that were not yet repaired. For a strong table a majority
-suffices, even one of an earlier N. The workers of one node count as one, because they never hold
-two replicas of a write.
+A new owner does not report the data transferred to it, and may have displaced an owner that was not
+yet repaired. After any other ownership change the cursor is therefore too old once W members cannot
+resume: they may be all that have logged a write. Members that came and went since the cursor count
+too. For a strong table a majority suffices, even one of an earlier N. The workers of one node count
+as one, because they never hold two replicas of a write.
 
-A change of several nodes may remove the W owners that have a write, and take the partition from the
-rest before they are repaired. If W members have left that way, the cursor is too old unless it was
-*handed over*: after the copying had ended, one page drained a read quorum of the old owners and one
-of the new. That page reports every copied write, and the new owners report all later ones.
+One change may remove W members at once. A cursor survives such a change if it was *handed over*:
+after the copying had ended, one page drained a read quorum of the old owners and one of the new.
+That page reports every copied write, and the new owners report all later ones.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -136,14 +134,10 @@ class _Losses(NamedTuple):
     gone: int
     """Those that have lost a position since the cursor was last whole."""
     gone_nodes: tuple[NodeId, ...]
-    departed: int
-    """Those that have left the cluster since the previous page."""
     lost: int
-    """The most that have lost a position since that page, and may have shared a write."""
+    """The most of `gone` that may have shared a write."""
     unread: int
     """The same, including those that had no position."""
-    displaced: int
-    """All of those, and one owner for each node that has joined."""
 
 
 def advance_cursor(
@@ -240,9 +234,9 @@ def _count_losses(
     ownership: TableOwnership,
 ) -> _Losses:
     lost_members = set(map(node_of, lost))
-    lost_nodes = set(map(workers.node_of, lost_members))
-    new = sorted(lost_nodes.difference(cursor.gone_nodes))
+    new = sorted(set(map(workers.node_of, lost_members)).difference(cursor.gone_nodes))
     joined = ownership.joined - ownership.joining
+    gone, unnamed = lost_members.union(cursor.gone_nodes), cursor.gone - len(cursor.gone_nodes)
 
     def count_sharing(skipped: set[NodeId]) -> int:
         """No write depends on both a member that one change removed and one that it added."""
@@ -253,10 +247,8 @@ def _count_losses(
     return _Losses(
         gone=cursor.gone + len(new),
         gone_nodes=(*cursor.gone_nodes, *new),
-        departed=len(lost_nodes.difference(map(workers.node_of, members))),
-        lost=count_sharing(lost_members),
-        unread=count_sharing(lost_members | unplaced),
-        displaced=workers.count_nodes(lost_members | unplaced | joined),
+        lost=unnamed + count_sharing(gone),
+        unread=unnamed + count_sharing(gone | unplaced),
     )
 
 
@@ -280,13 +272,9 @@ def _may_be_all_replicas(losses: _Losses, whole: int, ownership: TableOwnership)
         return True
     if whole >= ownership.epoch - 1:  # a ring change takes two epochs
         return False
-    if losses.departed > max(1, ownership.n - ownership.quorum) and whole <= ownership.bulk_epoch:
-        return True
     if losses.gone >= ownership.n:
         return True
-    if not ownership.uses_repair:
-        return losses.lost >= ownership.holders
-    return losses.unread >= ownership.holders and losses.displaced >= ownership.n
+    return (losses.unread if ownership.uses_repair else losses.lost) >= ownership.holders
 
 
 def _depends_on_repair(
@@ -294,8 +282,7 @@ def _depends_on_repair(
 ) -> bool:
     """Return whether the skipped nodes may be all that have an acknowledged write."""
     holders = ownership.holders
-    unread = max(losses.unread, losses.gone if cursor.gone else 0)
-    if not ownership.uses_repair or unread < holders:
+    if not ownership.uses_repair or losses.unread < holders:
         return False
     if not has_same_owners(cursor.whole, ownership.since, ownership.resized):
         return True

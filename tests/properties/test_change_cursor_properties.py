@@ -237,16 +237,6 @@ def test_a_node_that_loses_its_position_again_counts_once() -> None:
     assert not run(again * 3).has_ended
 
 
-def test_a_joined_node_may_have_displaced_the_last_owner() -> None:
-    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
-    members = [NodeId(f"n{number}") for number in range(3, 8)]
-    responses = {n: MemberChanges(Actor(f"{n}/a"), 9, 0, True) for n in members}
-    owning = OWNING._replace(epoch=7, joined={"n7"})
-    assert advance_cursor(cursor, responses, members, owning) is CursorProblem.TOO_OLD
-    joining = owning._replace(joining={"n7"})
-    assert advance_cursor(cursor, responses, members, joining).exposure
-
-
 def test_only_issued_cursors_decode() -> None:
     cursor = encode_cursor(Cursor({Actor("n1/a"): 7}))
     for wrong in (cursor[:-1], b"x" + cursor, cursor[:5] + b"x" + cursor[6:], b"x"):
@@ -274,20 +264,20 @@ def test_a_forged_cursor_is_refused(parts: Any) -> None:
         decode_cursor(wrap_cursor(msgpack.packb(parts)))
 
 
-def test_cursor_is_too_old_after_a_ring_change_loses_n_positions() -> None:
+def test_cursor_is_too_old_after_a_ring_change_loses_w_positions() -> None:
     """The remaining members may hold transferred writes, which they do not report."""
     cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 7)}, 1, 1)
     owning = OWNING._replace(epoch=5)
-    members = [NodeId(f"n{number}") for number in range(3, 7)]
+    members = [NodeId(f"n{number}") for number in range(2, 7)]
     responses = {name: MemberChanges(Actor(f"{name}/a"), 9, 1, True) for name in members}
     after = advance_cursor(cursor, responses, members, owning)
     assert isinstance(after, Cursor)
-    assert after[1:4] == (5, 1, 2)
+    assert after[1:4] == (5, 1, 1)
     del responses[members.pop(0)]
-    after = after._replace(exposure=0)
     assert advance_cursor(after, responses, members, owning) is CursorProblem.TOO_OLD
+    assert advance_cursor(cursor, responses, members, owning) is CursorProblem.TOO_OLD
     after = advance_cursor(after, responses, members, OWNING._replace(epoch=2))
-    assert after[:4] == ({f"n{number}/a": 9 for number in range(4, 7)}, 2, 1, 3)
+    assert after[:4] == ({f"n{number}/a": 9 for number in range(3, 7)}, 2, 1, 2)
     at_end = {name: each._replace(left=0) for name, each in responses.items()}
     after = advance_cursor(cursor._replace(whole=4), at_end, members, owning)
     assert isinstance(after, Cursor)
@@ -299,19 +289,6 @@ STRONG = OWNING._replace(needed=2)
 
 def answer(*numbers: int, lost: int = 0) -> dict[str, MemberChanges]:
     return {f"n{n}": MemberChanges(Actor(f"n{n}/a"), 9, 0, n != lost) for n in numbers}
-
-
-@pytest.mark.parametrize("owning", [OWNING, STRONG])
-def test_a_running_stream_survives_the_replacement_of_two_dead_nodes(owning) -> None:
-    """The second is silent meanwhile, so the cursor is never whole."""
-    cursor = Cursor({Actor(f"n{number}/a"): 7 for number in range(1, 8)}, 2, 1)
-    first = owning._replace(epoch=3, since=3, previous_since=0, removed=("n5",), joined={"n7"})
-    responses = answer(1, 2, 3, 4, 7)
-    cursor = advance_cursor(cursor, responses, [*responses, "n6"], first)
-    cursor = cursor._replace(numbers={**cursor.numbers, "n8/a": 7}, epoch=4)
-    second = owning._replace(epoch=5, since=5, previous_since=3, joined={"n7", "n8"})
-    responses = answer(1, 2, 3, 4, 7, 8)
-    assert advance_cursor(cursor, responses, responses, second).whole == 5
 
 
 @pytest.mark.parametrize("owning", [OWNING, STRONG])

@@ -227,9 +227,9 @@ def test_one_change_ends_a_saved_cursor_only_if_the_plan_says_so(size, ended):
     assert shrink_past_saved_cursors(size) == (ended, ended)
 
 
-def test_two_removals_end_only_a_strong_tables_saved_cursor():
-    """The two nodes may be the majority of a version, which the third owner never reports."""
-    assert shrink_past_saved_cursors(4, 3) == (["ledger"], [])
+def test_two_removals_end_a_saved_cursor():
+    """The two nodes may be the only ones that have logged a write."""
+    assert shrink_past_saved_cursors(4, 3) == (["cart", "ledger"], [])
 
 
 def test_a_shrinking_cluster_waits_for_a_slow_consumer_only_if_there_is_one():

@@ -128,7 +128,7 @@ def test_a_worker_learns_an_epoch_while_the_first_one_of_its_node_is_down():
 
 
 @pytest.mark.parametrize(
-    ("replaced", "survives"), [(("n1+1", "n1", "n1+2", "n2"), True), (("n1+1", "n2", "n3"), False)]
+    ("replaced", "survives"), [(("n1+1", "n1", "n1+2"), True), (("n1+1", "n1", "n2"), False)]
 )
 def test_a_change_stream_counts_a_node_once_when_its_workers_lose_their_logs(replaced, survives):
     members = ("n1", "n1+1", "n1+2", "n2", "n3", "n4")

@@ -135,12 +135,53 @@ def test_a_saved_cursor_ends_if_all_owners_of_a_write_came_and_went() -> None:
 
 
 @pytest.mark.slow
-def test_a_saved_cursor_survives_fewer_such_nodes() -> None:
+def test_a_saved_cursor_survives_one_such_node() -> None:
     cluster = MembershipCluster(partitions=32)
     cursor = ask(cluster, b"").cursor
-    key = grow(cluster, N4, N5)
-    remove(cluster, N4, N5)
+    key = grow(cluster, N4)
+    remove(cluster, N4)
     assert resume(cluster, cursor) == {key}
+
+
+def displace_an_owner(cluster: MembershipCluster, how: str) -> list[list[set[NodeId]]]:
+    """Begin a change. Return the owners of each key before it, and then those after it."""
+    if how == "join":
+        cluster.add(N6)
+        cluster.join(N1, N6)
+    else:
+        cluster.admin(N1, "weight", N1, 3.0)
+    rings, partitions = cluster.cores[N1].topology.rings.both, [cluster.place(k)[0] for k in KEYS]
+    return [[{*ring.preference_list(at, 3)} for at in partitions] for ring in rings]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["join", "weight"])
+@pytest.mark.parametrize("polls_between", [0, 3])
+def test_a_stream_ends_if_a_lagging_owner_is_displaced_and_the_others_leave(how, polls_between):
+    cluster, rehearsal = (MembershipCluster(5, partitions=32, sloppy=False) for _ in range(2))
+    key, (lagging,), (first, second) = next(
+        (key, old - new, sorted(old & new))
+        for key, old, new in zip(KEYS, *displace_an_owner(rehearsal, how), strict=True)
+        if len(old - new) == 1 and N1 not in old
+    )
+    cursor = ask(cluster, b"").cursor
+    cluster.stop(lagging)
+    cluster.pass_ms(500)
+    cluster.put_ok(first, key, b"new")
+    displace_an_owner(cluster, how)
+    settle(cluster)
+    cluster.start(lagging)
+    remove(cluster, first)
+    cluster.stop(second)
+    cluster.pass_ms(500)
+    for _ in range(polls_between):
+        page = ask(cluster, cursor)
+        assert not page.keys
+        cursor = page.cursor
+    cluster.admin(N1, "leave", second)
+    settle(cluster)
+    assert cluster.read(N1, key) == (b"new",)
+    assert resume(cluster, cursor) == Code.CURSOR_TOO_OLD
 
 
 @pytest.mark.slow
