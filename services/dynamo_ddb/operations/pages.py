@@ -225,10 +225,6 @@ class PageSource:
                 except _OutOfTime as stop:
                     last_key = stop.last_key if last is None else self._extract_key(last[1])
                     records = []
-                    if self._is_cursor(last_key) and not await catalog.allows_cursors():
-                        last_key = None
-                        self._started_s = asyncio.get_running_loop().time()
-                        continue
                 for record in records:
                     loaded = load_quickly(record.value, (record.key, record.sort_key))
                     whole, whole_size = loaded or await self.table.load_or_skip(record)
@@ -252,6 +248,9 @@ class PageSource:
                         last_key = self._extract_key(entry)
                         break
             if not records:
+                if last_key and self._is_cursor(last_key) and not await catalog.allows_cursors():
+                    last_key, self._started_s = None, asyncio.get_running_loop().time()
+                    continue
                 break
             self.table.observe_item_size(largest)
             if has_skipped and limit and self._resume and last_key is None:
