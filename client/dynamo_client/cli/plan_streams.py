@@ -40,7 +40,7 @@ def describe_outage_risk(topology: Topology, target: Ring, down: Collection[str]
     """Warn that this change and earlier ones can end streams together.
 
     While a member is down or data is copied, a cursor cannot be drained. It then counts the members
-    that several changes have removed, even joining ones, and is too old once they are N
+    that several changes have removed, even joining ones, and is too old once they are W
     (model.cursor_progress).
     """
     may_be_undrained = bool(down) or topology.is_changing_ring

@@ -18,6 +18,7 @@ from dynamo.model.cursors import decode_cursor
 from dynamo.model.keys import partition_of_key, register_key
 from dynamo.model.workers import count_nodes
 from dynamo.repair.handoff.transfers import Transfers
+from dynamo.ring.history import RingHistory
 from dynamo.strong.acceptor import NO_BALLOT, Acceptor
 from dynamo.testing.cluster.cluster import Cluster
 from dynamo.testing.cluster.store import Violation
@@ -101,11 +102,13 @@ class Properties:
             require(not is_rewound or name in self.may_rewind, UNANNOUNCED, f"{name} was rewound")
 
     def check_ended_stream(self, table: str, cursor: bytes, error: Exception) -> None:
-        """The logs that W destroyed disks had are gone, whatever the operator does. And a plan
-        speaks only of its own change, not of a consumer that was stuck through two."""
-        is_gone, history = self.destroyed >= self._tables[table].w, self._cluster.topology.history
-        is_stuck = history is not None and decode_cursor(cursor).epoch < history.previous_since
-        is_undrained = history is not None and decode_cursor(cursor).whole < history.previous_since
+        """A plan cannot foresee the destroyed disk that takes the last of W logs. And it speaks
+        only of its own change, not of a consumer that was stuck through two."""
+        history, position = self._cluster.topology.history or RingHistory(), decode_cursor(cursor)
+        removed = count_nodes(history.removed) if position.whole < history.since else 0
+        is_gone = self.destroyed > 0 and self.destroyed + removed >= self._tables[table].w
+        is_stuck = position.epoch < history.previous_since
+        is_undrained = position.whole < history.previous_since
         is_announced = table in self.may_end or (is_undrained and self.may_end_undrained)
         is_expected = is_gone or is_stuck or is_announced
         require(is_expected, UNANNOUNCED, f"the stream of {table} ended: {error}")
