@@ -36,7 +36,7 @@ STAGES := short-virtual short-real virtual real processes operations long-virtua
 
 .PHONY: test test-ci test-all test-rest static test-system test-operations test-long test-fast $(STAGES) \
     upgrade new-seeds drills test-external test-upgrade test-lowest compiled-client \
-    check-wheels check tidy types compiler libev source-builds test-compiled
+    check-wheels check tidy types compilable compiler libev source-builds test-compiled
 
 test:
 	+@$(IN_TURN) tidy short-virtual short-real
@@ -53,7 +53,7 @@ test-rest:
 
 # These have no deadlines, so they run side by side.
 static: $(INSTALLED)
-	@$(MAKE) --no-print-directory -j $(WORKERS) types docs
+	@$(MAKE) --no-print-directory -j $(WORKERS) types docs compilable
 
 test-system: compiler
 	@$(MAKE) --no-print-directory processes
@@ -123,6 +123,10 @@ tidy: $(INSTALLED)
 
 types: $(INSTALLED)
 	@$(TIMED) $(BIN)/mypy --num-workers $(WORKERS)
+
+# mypyc refuses some valid Python. This translates the core to C, but does not compile that.
+compilable: $(INSTALLED)
+	@DYNAMO_COMPILE=1 DYNAMO_OPTIMIZE=1 $(TIMED) $(BIN)/python setup.py --name
 
 # amazon.ion needs a C++ compiler too. CI installs both.
 HAS_COMPILERS = { $(HAS_COMPILER) && command -v c++ >/dev/null; }
